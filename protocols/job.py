@@ -501,6 +501,25 @@ class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfet
     code: Code
 
 
+REMOVED_AT_ONCE_MAX = 64
+"""Maximum number of jobs in one `RemoveJobs`."""
+
+RemovedJobs: TypeAlias = Annotated[tuple[Job_, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)]
+"""The identities of the first attempts at some jobs."""
+
+
+class RemoveJobs(msgspec.Struct, frozen=True, array_like=True, tag="remove"):
+    """A request that a guardian or a sink delete some ended jobs, with attempts and results."""
+
+    jobs: RemovedJobs
+
+
+class JobsRemoved(msgspec.Struct, frozen=True, array_like=True, tag="removed"):
+    """The acknowledgement of a `RemoveJobs`, which is sent once the deletions are on disk."""
+
+    jobs: RemovedJobs
+
+
 HolderMessage: TypeAlias = Accept | Finished | Leased
 """Any message, or entry of a renewal, by which a node claims to hold a shard."""
 
@@ -539,5 +558,7 @@ JobMessage: TypeAlias = (
     | ResultReady
     | ResultStored
     | ResultUnavailable
+    | RemoveJobs
+    | JobsRemoved
 )
 """Any message on packet port "job"."""

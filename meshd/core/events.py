@@ -276,6 +276,8 @@ class JobForgotten:
     """A request to delete a job that has ended, together with its results on this node."""
 
     job: JobId
+    everywhere: bool | UnsetType = UNSET
+    """True to delete all attempts at the job, and to have its guardians and its sink do so too."""
 
 
 @dataclass(frozen=True, slots=True)

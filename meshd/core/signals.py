@@ -269,6 +269,8 @@ class BlobWanted:
     """Further nodes that may have the blob. The one that would deliver it first is asked."""
     fallbacks: tuple[NodeId, ...] = ()
     """Nodes that keep backup copies. They are asked if the others fail, or are far slower."""
+    repairs: bool | UnsetType = UNSET
+    """True to add no reference, and to fetch the blob only for those that it had when damaged."""
 
 
 @dataclass(frozen=True, slots=True)

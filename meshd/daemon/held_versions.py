@@ -18,7 +18,6 @@ from meshd.core import (
     Note,
     RetiredSite,
     RetirementsChanged,
-    SkyBlobLost,
     SkyVersionsHeld,
 )
 from meshd.daemon.api.schema import VersionInfo
@@ -149,8 +148,6 @@ class HeldVersions:
         if decoded.problem:
             message = f"version {held.listed.number} of {self._name(held.author)}: "
             self._context.driver.report(Note("bad-version", {"message": message + decoded.problem}))
-        if decoded.version is None and not self._context.blobs.has(held.listed.cid):
-            self._context.driver.post(SkyBlobLost(held.listed.cid))
         return decoded
 
     def _read(self, held: HeldVersion) -> _Decoded:

@@ -35,6 +35,10 @@ class BlobHolders:
         """Record that a node lacks a blob."""
         self._holders.get(cid, {}).pop(node, None)
 
+    def forget(self, cid: Cid) -> None:
+        """Forget all holders of a blob."""
+        self._holders.pop(cid, None)
+
     def has(self, node: NodeId, cid: Cid) -> bool:
         """Return whether a node is believed to have a blob, or to be fetching it."""
         return node in self._holders.get(cid, ())

@@ -69,6 +69,8 @@ class ControllerGroups:
         self._saved: list[SavedGroup] = []
         self._tombstones_file = SavedFile(context.home / TOMBSTONES_FILE, list[Tombstone], failures)
         self._pinned: dict[int, list[Cid]] = {}
+        self._stored: set[tuple[int, Cid]] = set()
+        """The pinned blobs that have arrived, each with its model."""
         self._retry_at: dict[Cid, Instant] = {}
         self._failures = 0
 
@@ -211,6 +213,7 @@ class ControllerGroups:
         for model in list(self._pinned):
             if model not in self.by_model or not self.by_model[model].is_member:
                 release_blobs(self._context, self._pinned.pop(model))
+                self._stored = {entry for entry in self._stored if entry[0] != model}
         return outgoing
 
     def save(self) -> None:
@@ -243,11 +246,21 @@ class ControllerGroups:
         """Schedule a retry for a blob whose fetch has failed, which has also dropped its pins."""
         now = real_now()
         self._retry_at = {each: at for each, at in self._retry_at.items() if at > now}
-        for pinned in self._pinned.values():
-            if cid in pinned:
+        for model, pinned in self._pinned.items():
+            if cid in pinned and (model, cid) not in self._stored:  # A failed repair drops no pin.
                 pinned.remove(cid)
                 self._retry_at[cid] = now + REFETCH_NS
                 self._failures += 1
+
+    def _review_pin(self, model: int, cid: Cid) -> None:
+        """Note that a blob has arrived, or give up a damaged one so that it is fetched again."""
+        blobs = self._context.node.blobs
+        if cid in self._pinned[model] and cid in blobs.pins:
+            self._stored.add((model, cid))
+        elif (model, cid) in self._stored and blobs.repairs.is_beyond_repair(cid):
+            self._stored.remove((model, cid))
+            self._pinned[model].remove(cid)
+            release_blobs(self._context, [cid])
 
     def _pin_blobs(self, group: ControllerGroup) -> None:
         """Pin a model's blobs. Fetch missing ones from the controller, or after a failure from the
@@ -257,6 +270,7 @@ class ControllerGroups:
         pinned = self._pinned.setdefault(group.term.model, [])
         sources = [node for node in group.term.members if node != context.me] or [context.me]
         for cid in group.deployment.spec.blobs:
+            self._review_pin(group.term.model, cid)
             if cid not in pinned and real_now() >= self._retry_at.get(cid, 0):
                 pinned.append(cid)
                 source = sources[self._failures % len(sources)]

@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 
+import trio
+
 from meshd.apps.serving.model_worker import ModelWorker, open_model_worker
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
+from meshd.core.storage import DAMAGED
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from protocols import cid as cids
@@ -42,7 +45,7 @@ async def model_worker_with(
     names = [cids.check(cid, ProtocolError) for cid in files.values()]
     wanted = dict.fromkeys(names)
     try:
-        await _fetch(context, wanted, source)
+        await _fetch_verified(context, wanted, source)
         with context.blobs.using(*names) as paths:
             named = dict(zip(files, paths, strict=True))
             if (open_modelled := context.laboratory.open_model_worker) is not None:
@@ -59,6 +62,25 @@ def release_blobs(context: DaemonContext, names: Iterable[Cid]) -> None:
     """Tell the node that these blobs are no longer needed, undoing one `BlobWanted` for each."""
     for cid in names:
         context.driver.post(BlobUnwanted(cid))
+
+
+async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
+    """Fetch blobs as `_fetch` does, and fetch those that prove to be damaged once more."""
+
+    def damaged() -> list[Cid]:
+        return [cid for cid in wanted if not context.blobs.verify(cid)]
+
+    await _fetch(context, wanted, source)
+    if await trio.to_thread.run_sync(damaged):
+        release_blobs(context, wanted)
+        try:
+            await _fetch(context, wanted, source)
+        except MeshError as error:
+            raise MeshError(
+                DAMAGED, f"a file of the model is damaged, and {error.message}"
+            ) from error
+        if await trio.to_thread.run_sync(damaged):
+            raise MeshError(DAMAGED, "each copy of the model gets damaged; check this node's disk")
 
 
 async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:

@@ -71,12 +71,19 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
         node = directory.name_of(shard.held_by)
         file = f"the input of shard {index} ({names[index] if names else shard.input})"
         if row.code == "blob-missing" and shard.input and shard.input in row.message:
-            return f"{file} is no longer on {node}: it was removed or replaced"
+            return f"{file} is no longer on {node}: it was removed or replaced, or was damaged"
         if directory.is_gone(shard.held_by) and row.code in ("", "holder-gone", *INPUT_ERRORS):
             return f"{file} is only on {node}, which is gone"
         if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
             return f"{file} could not be fetched from {node}"
     return ""
+
+
+def describe_room(node: str, code: str) -> str:
+    """Name the room that a job lacks on a node, as a phrase that follows "waits for"."""
+    if code == "store-failed":
+        return f"the store of {node} to work again [{code}]; check that node's disk"
+    return f"room in the store of {node} [{code}]; free some there, as with `meshd job rm`"
 
 
 def describe_hand_back(reasons: Mapping[NodeId, str], directory: Directory) -> str:

@@ -38,6 +38,7 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     scheduler = context.node.scheduler
     origins = _all_origins(context, JobId(name))
     if not origins:
+        check_not_expired(context, JobId(name), name)
         known = {*scheduler.sink.by_job, *scheduler.names()}
         origins = _all_origins(context, _completed(context, name, known))
     if not origins:
@@ -50,6 +51,14 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     if view is None and not scheduler.sink.results_of(job):  # A peer's `retry_of` may be wrong.
         raise _unknown(job)
     return job, view
+
+
+def check_not_expired(context: DaemonContext, job: JobId, name: str) -> None:
+    """Raise "results-expired" if this node's retention has deleted the results of a job."""
+    if limit := context.node.scheduler.retention.reason(job):
+        cause = {"age": "were older than --results-max-age", "size": "exceeded --results-max-mb"}
+        message = f"the results of {name} were deleted, because they {cause.get(limit, limit)}"
+        raise NotFound("results-expired", f"{message}; submit it again under a new id")
 
 
 def visible_id(context: DaemonContext, job: str) -> str:

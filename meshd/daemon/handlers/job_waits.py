@@ -14,6 +14,7 @@ from typing import NamedTuple, cast
 
 from meshd.daemon.api.schema.jobs import AwaitedResource, WaitStatus
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_diagnosis import describe_room
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.tolerances import PLACEMENT
@@ -68,6 +69,8 @@ class JobWaits:
         waits = [] if job is None else self._leased_waits(job)
         if job is None or waits is None:
             return None
+        if full := job.lack_of_room:
+            return self._storage_status(*full)
         if waits:
             return self._status(job, min(waits, key=lambda wait: wait.starts_at or job.deadline))
         queued = self._scheduler.coordinator.wait_of(name, self._now)
@@ -189,6 +192,18 @@ class JobWaits:
         return max(booking.ready_at, booking.ends_at - run_ns)
 
     # --- words ----------------------------------------------------------------------------------
+
+    def _storage_status(self, node: NodeId, code: str) -> WaitStatus:
+        name = self._context.names.name_of(node)
+        return WaitStatus(
+            reason="storage",
+            message=f"waits for {describe_room(name, code)}",
+            node_name=name,
+            shards_ahead=0,
+            jobs_ahead=0,
+            expected_start=None,
+            after_deadline=False,
+        )
 
     def _status(self, job: ActiveJob, wait: Wait) -> WaitStatus:
         node = None if wait.node is None else self._context.names.name_of(wait.node)

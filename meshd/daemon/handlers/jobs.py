@@ -16,6 +16,7 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
+from meshd.core.storage import DAMAGED
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import (
     JobCheck,
@@ -52,8 +53,13 @@ from meshd.daemon.handlers.job_admission import (
     release_warnings,
     retirement_warnings,
 )
-from meshd.daemon.handlers.job_diagnosis import describe_hand_back, diagnose_inputs, diagnose_job
-from meshd.daemon.handlers.job_lookup import find_job, find_results
+from meshd.daemon.handlers.job_diagnosis import (
+    describe_hand_back,
+    describe_room,
+    diagnose_inputs,
+    diagnose_job,
+)
+from meshd.daemon.handlers.job_lookup import check_not_expired, find_job, find_results
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
 from meshd.daemon.handlers.job_traffic import measured_traffic
@@ -81,7 +87,7 @@ from meshd.scheduler.jobs.states import (
 )
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
-from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
 INLINE_OUTPUT_BYTES_MAX = 2_048
 """Maximum size of a shard output that is included in a result response, besides its CID."""
@@ -94,6 +100,9 @@ POLL_S = 1.0
 
 WAIT_NOTICE_S = 5.0
 """Time without progress after which a job's followers are told what it waits for."""
+
+REPAIR_S = 10.0
+"""Time for which a request for results waits while damaged ones are fetched again."""
 
 GATHER_S_PER_SHARD = 1e-5
 """Time per shard of a job for which its progress events are batched before they are streamed.
@@ -270,7 +279,9 @@ class JobsApi:
         name = given_id(view)
         spec = view.row.spec
         attempt = next_attempt_id(view)
-        if view.row.status not in RETRYABLE:
+        is_spoilt = view.row.status is JobStatus.COMPLETED and view.sink == self._context.me
+        is_spoilt = is_spoilt and bool(self._scheduler.sink.damaged_shards(first_id(view)))
+        if view.row.status not in RETRYABLE and not is_spoilt:
             message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
             raise MeshError("not-retryable", message)
         if is_void(view):
@@ -322,9 +333,48 @@ class JobsApi:
         Raises:
             NotFound: "result-elsewhere" if another node is the sink; the message names it.
             MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
-                asks for partial results.
+                asks for partial results. The same holds for "blob-damaged".
         """
         return self._outputs(job, *find_results(self._context, job), request)
+
+    async def verified_result(self, job: str, request: ResultRequest) -> list[JobOutput]:
+        """Return a job's outputs as `result` does, after replacing damaged ones where possible."""
+        await self._await_repairs(find_results(self._context, job)[0])
+        return self.result(job, request)
+
+    async def _await_repairs(self, identity: JobId) -> None:
+        """Verify a job's results, and give the node some time to replace the damaged ones."""
+        blobs = self._context.blobs
+        node = self._context.node
+        cids = [
+            cid for row in self._scheduler.sink.results_of(identity).values() for cid in row.cids
+        ]
+        damaged = await trio.to_thread.run_sync(lambda: [c for c in cids if not blobs.verify(c)])
+
+        def is_settled(cid: Cid) -> bool:
+            is_back = cid in node.blobs.pins and blobs.has(cid)
+            return is_back or node.blobs.repairs.is_beyond_repair(cid)
+
+        if damaged:
+            await self._driver.wait_until(lambda: all(map(is_settled, damaged)), REPAIR_S)
+
+    def _sound_results(
+        self, name: str, identity: JobId, request: ResultRequest
+    ) -> dict[int, ResultRow]:
+        """Return a job's results without the damaged ones, which only a partial request allows."""
+        rows = self._scheduler.sink.results_of(identity)
+        lost = self._context.node.blobs.pins.lost
+        damaged = sorted(shard for shard, row in rows.items() if any(c in lost for c in row.cids))
+        if damaged and request.partial == "no":
+            more = f" (and {len(damaged) - 1} more)" * (len(damaged) > 1)
+            advice = "it is being fetched again, so ask again later"
+            if self._scheduler.sink.damaged_shards(identity):
+                is_own = self._scheduler.removals.is_in_charge(identity)
+                remedy = f"`meshd job retry {name}`" if is_own else "a new submission"
+                advice = f"{remedy} makes it again, and --partial gives the other shards"
+            message = f"the result of shard {damaged[0]}{more} of {name} was damaged on this disk"
+            raise MeshError(DAMAGED, f"{message}; {advice}")
+        return {shard: row for shard, row in rows.items() if shard not in damaged}
 
     def _outputs(
         self, job: str, identity: JobId, view: JobView | None, request: ResultRequest
@@ -335,14 +385,17 @@ class JobsApi:
             message = f"the results of {name} are delivered to {sink}; ask the daemon there"
             exact = "" if identity == name else f", where {identity} names this job alone"
             raise NotFound("result-elsewhere", message + exact)
-        outputs = self._scheduler.sink.results_of(identity)
-        total = view.results if view else next(iter(outputs.values())).shards
+        outputs = self._sound_results(name, identity, request)
+        total = view.results if view else self._scheduler.sink.rows_of(identity)[0].shards
         if len(outputs) < total and request.partial == "no":
+            if view is not None and view.row.status is not JobStatus.RUNNING:
+                check_not_expired(self._context, identity, name)
             if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
                 some = f"; --partial gives {len(outputs)} of {total} shards" if outputs else ""
                 raise MeshError("job-failed", f"{name} {_ended(view)}: no result{some}")
             if view is not None and view.row.status is JobStatus.COMPLETED:
-                message = f"the results of {name} are no longer here: a full sink evicts the oldest"
+                message = f"the results of {name} are no longer here: "
+                message += "they were removed, or a full sink has evicted them"
                 raise NotFound("results-evicted", f"{message}; submit it again under a new id")
             message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
             raise MeshError("not-finished", message)
@@ -352,7 +405,7 @@ class JobsApi:
                 i: spec.work(spec.shards[i]).kind for i in view.result_shards
             }
         else:  # if a job has stages, only its guardians know which shard numbers are missing
-            kinds = dict.fromkeys(range(total) if max(outputs) < total else ())
+            kinds = dict.fromkeys(range(total) if max(outputs, default=0) < total else ())
             kinds |= {shard: row.kind for shard, row in outputs.items()}
         return [
             self._output(shard, row, kind, request)
@@ -513,6 +566,9 @@ class JobsApi:
     def _diagnosis(self, view: JobView, sink: str) -> str:
         directory = self._context.node.router.directory
         now = self._context.clock.now()
+        job = self._scheduler.coordinator.store.jobs.get(view.job)
+        if job and view.row.code == "deadline" and (full := job.lack_of_room):
+            return f"it waited for {describe_room(self._names.name_of(full[0]), full[1])}"
         queued = self._scheduler.coordinator.wait_of(view.job, now) if view.unplaceable else None
         return diagnose_inputs(view, directory) or diagnose_job(
             view,
@@ -524,7 +580,8 @@ class JobsApi:
     def _summary(self, view: JobView, waits: JobWaits | None = None) -> JobSummary:
         row = view.row
         name = self._names.name_of
-        ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
+        led = self._scheduler.coordinator.store.running.get(view.job)
+        ends_at = led.deadline if led else row.deadline
         sink = name(view.sink)
         failover_at = view.sink_failover_at
         is_running = row.status is JobStatus.RUNNING
@@ -541,7 +598,7 @@ class JobsApi:
             submitted_at=format_time(row.submitted_at),
             deadline=format_time(ends_at),
             ended_at=format_time(row.ended_at) if row.ended_at else None,
-            took_ms=(row.ended_at - row.submitted_at) / MILLISECOND if row.ended_at else None,
+            took_ms=max(0, row.ended_at - row.submitted_at) / MILLISECOND if row.ended_at else None,
             sink=view.sink,
             sink_name=sink,
             shards=view.size,

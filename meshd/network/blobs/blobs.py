@@ -34,13 +34,15 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.network.blobs.choice import SOURCE_FAULTS, Reach, SourceChoice, SourceCosts
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from meshd.network.blobs.fetch import BlobFetch, FetchProgress
+from meshd.network.blobs.fetch import BlobFetch, FetchProgress, is_whole_piece
 from meshd.network.blobs.pins import PinSet
+from meshd.network.blobs.released import ReleasedBlobs
+from meshd.network.blobs.repairs import Repairs
 from meshd.network.blobs.requests import PieceRequests
 from meshd.network.blobs.server import BlobServer
 from meshd.network.blobs.sources import BlobSource
 from meshd.network.blobs.waiters import Waiters
-from meshd.routing.route_rates import PIECE_BYTES_MIN, RouteRates
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Chunk, Missing, Pending, Referral, Want
@@ -70,9 +72,6 @@ STALL_NS = 10 * SECOND
 
 WRITE_NS = 60 * SECOND
 """Time allowed for writing a pushed blob to disk before its fetch times out."""
-
-REPAIR_NS = 30 * SECOND
-"""Idle timeout of the fetch that replaces a damaged blob."""
 
 PEER_WAIT_NS = HOUR
 """Time after which a peer that reports progress but sends nothing is given up for another."""
@@ -116,6 +115,9 @@ class Blobs:
         self._requests = PieceRequests(me, router, self._sources, self._running)
         self._costs = SourceCosts(me, router, self._backlog_bytes)
         self._waiters = Waiters()
+        self.repairs = Repairs(me, router, self.pins, self._costs, self._fetches)
+        self.released = ReleasedBlobs(router, self.pins)
+        self._ahead_ns = router.steady.ahead_ns
         router.link_load.awaited_bytes = self._awaited_bytes
 
     def _backlog_bytes(self, node: NodeId, priority: int) -> int:
@@ -163,7 +165,12 @@ class Blobs:
         return (fetch is not None and fetch.has_begun) or effect.cid in self.pins
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if jump_ns := self._router.steady.ahead_ns - self._ahead_ns:
+            self._ahead_ns += jump_ns
+            for fetch in self._running.values():  # A step of the clock is no idle time.
+                fetch.until += jump_ns
         effects = self._handle(event, now)
+        self.released.observe(effects, now)
         return effects + self._schedule(now) if self._changed else effects
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -181,16 +188,14 @@ class Blobs:
             case BlobUnwanted(cid=cid):
                 return self._unwant(cid, now)
             case BlobDamaged(cid=cid):
-                return self.pins.on_damaged(cid, now) + self._repair(cid, now)
+                return self.repairs.on_damaged(cid, now)
             case BlobPushed(cid=cid, node=node):
                 here = cid in self.pins and node != self._me
                 return self._server.push(cid, node, now) if here else []
             case BlobKept(cid=cid, kept=kept):
                 return self.pins.keep(cid, now) if kept else self.pins.stop_keeping(cid)
-            case ShardFinished():
-                return self._on_finished(event, now)
-            case ShardCheckpointed(state=state):
-                return self._on_output(state, now)
+            case ShardFinished() | ShardCheckpointed():
+                return self._on_made(event, now)
             case Started():
                 self.pins.restore(event, now)
                 return []
@@ -210,6 +215,8 @@ class Blobs:
 
     def _want(self, wanted: BlobWanted, now: Instant) -> list[Effect]:
         cid = wanted.cid
+        if wanted.repairs and cid not in self.pins.lost:
+            return []
         if cid in self.pins:
             self.pins.put(cid, 1, now)
             return [BlobStored(cid, 0)]
@@ -226,22 +233,11 @@ class Blobs:
         if len(self._fetches) >= FETCHES_MAX or source is None:
             return [BlobFailed(cid, "fetches-full")]
         fetch = BlobFetch(cid, source, choice, patience_ns, wanted.priority, pace)
+        fetch.wants = int(not wanted.repairs)
         self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
-
-    def _repair(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Fetch a damaged blob that is still referenced from other holders, if any are known."""
-        known = dict.fromkeys((self.pins.source_of(cid), *self._router.blob_holders.of(cid)))
-        holders = [node for node in known if node is not None and node != self._me]
-        holders = [node for node in holders if self._costs.reach(node, now) != Reach.NO_ROUTE]
-        if cid in self._fetches or not holders or not self.pins.begin_repair(cid, now):
-            return []
-        effects = self._want(BlobWanted(cid, holders[0], REPAIR_NS, others=(*holders[1:],)), now)
-        if cid in self._fetches:
-            self._fetches[cid].wants = 0  # The references that the blob had keep the fetch alive.
-        return effects
 
     def _is_wanted(self, fetch: BlobFetch) -> bool:
         return fetch.wants > 0 or fetch.cid in self.pins.lost
@@ -258,7 +254,7 @@ class Blobs:
         its present source has not answered, because that may have died. It does not leave a source
         in contact for a fallback, which that source may be about to refer to this node.
         """
-        fetch.wants += 1
+        fetch.wants += not wanted.repairs
         self._unwanted.pop(fetch.cid, None)
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
@@ -327,11 +323,14 @@ class Blobs:
         self._remove(cid)
         return [CloseBlob(cid, keep=True), *self._answer_waiters(cid, now)]
 
-    def _on_finished(self, finished: ShardFinished, now: Instant) -> list[Effect]:
-        if finished.output and finished.output_bytes:
-            self.pins.sizes[finished.output] = finished.output_bytes
-        made = filter(None, (finished.output, *(finished.out_files or ())))
-        return [effect for cid in made for effect in self._on_output(cid, now)]
+    def _on_made(self, event: ShardFinished | ShardCheckpointed, now: Instant) -> list[Effect]:
+        if isinstance(event, ShardCheckpointed):
+            return self._on_output(event.state, now)
+        made = [(event.output, event.output_bytes)] if event.output else []
+        made += [(archive, event.out_files_bytes or 0) for archive in event.out_files or ()]
+        for cid, size in made:
+            self.pins.set_size(cid, size)
+        return [effect for cid, _ in made for effect in self._on_output(cid, now)]
 
     def _on_output(self, cid: Cid, now: Instant) -> list[Effect]:
         """Pin a blob that a local shard has produced, and complete any fetch of the same blob."""
@@ -541,8 +540,7 @@ class Blobs:
     def _on_stored(self, cid: Cid, size: int, now: Instant) -> list[Effect]:
         fetch = self._remove(cid)
         self.pins.put(cid, fetch.wants if fetch else 0, now)
-        if size:
-            self.pins.sizes[cid] = size
+        self.pins.set_size(cid, size)
         if fetch is not None:
             self.pins.record_fetch(cid, fetch.source, fetch.byte_hops)
         return self._answer_waiters(cid, now)
@@ -604,13 +602,10 @@ class Blobs:
 
     # --- requests of other nodes ------------------------------------------------------------------
 
-    def _size_of(self, cid: Cid) -> int | None:
-        return self.pins.sizes.get(cid)
-
     def _on_want(self, peer: NodeId, want: Want, now: Instant) -> list[Effect]:
         """Serve or refer a request, or hold it while this node is still fetching the blob."""
         if want.cid in self.pins:
-            return self._server.on_want_of_stored(peer, want, self._size_of(want.cid), now)
+            return self._server.on_want_of_stored(peer, want, self.pins.sizes.get(want.cid), now)
         fetch = self._fetches.get(want.cid)
         if fetch is None or want.state is None:
             return self._server.on_want(peer, want, now)
@@ -739,9 +734,7 @@ class Blobs:
             return [CloseBlob(chunk.cid, keep=False)]
         length = min(fetch.asked[chunk.offset].length, chunk.size - chunk.offset)
         if len(chunk.data) != length:
-            return (
-                [] if _is_whole_piece(chunk) else self._give_up_source(fetch, "piece-length", now)
-            )
+            return [] if is_whole_piece(chunk) else self._give_up_source(fetch, "piece-length", now)
         source = self._sources[fetch.source]
         piece = fetch.asked[chunk.offset]
         for other in source.running.values():
@@ -788,10 +781,3 @@ class Blobs:
         fetch.byte_hops += size * (len(event.hops) - 1)
         self._router.blob_traffic.add(cid, event.hops, size)
         return [WriteBlob(cid, 0, chunk.data, size)]
-
-
-def _is_whole_piece(chunk: Chunk) -> bool:
-    """Return whether a chunk may be a pushed blob, or answer a request made at another rate."""
-    length = len(chunk.data)
-    end = chunk.offset + length
-    return length > 0 and (end == chunk.size or (end < chunk.size and not length % PIECE_BYTES_MIN))

@@ -14,7 +14,8 @@ from meshd.base.waits import REAL_TIME, Pace
 from meshd.network.blobs.choice import SourceChoice
 from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, FetchPath
 from meshd.routing.route_cache import DeadLinks
-from protocols.blob import FETCH_PRIORITY_MAX, UPSTREAM_MAX, FetchState, Pending
+from meshd.routing.route_rates import PIECE_BYTES_MIN
+from protocols.blob import FETCH_PRIORITY_MAX, UPSTREAM_MAX, Chunk, FetchState, Pending
 from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
@@ -431,3 +432,10 @@ class MissingRanges:
         if end < high:
             self._gaps.append((end, high))
         return low, end
+
+
+def is_whole_piece(chunk: Chunk) -> bool:
+    """Return whether a chunk may be a pushed blob, or answer a request made at another rate."""
+    length = len(chunk.data)
+    end = chunk.offset + length
+    return length > 0 and (end == chunk.size or (end < chunk.size and not length % PIECE_BYTES_MIN))

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from meshd.core import Effect, Note, Persist, ReleaseBlob, Started
+from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.routing.steady_clock import SteadyClock
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
@@ -35,6 +36,7 @@ class _Provenance:
     """The node from which the blob was last fetched."""
     byte_hops: int = 0
     """The transfer cost of the fetch, kept until it is charged to a result's receipt."""
+    was_damaged: bool = False
     repaired_at: Instant | None = None
     """The steady time at which the latest repair began."""
 
@@ -46,6 +48,7 @@ class PinSet:
     The references to a damaged blob stay counted, and pin it again if it is stored anew.
 
     Attributes:
+        size_bytes: The disk space of the stored blobs whose sizes are known.
         damaged_count: The number of blobs that were found damaged since the node started.
         damaged_at: The steady time of the latest damage, or None if there was none.
     """
@@ -58,8 +61,8 @@ class PinSet:
         """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
         self._idle_until: OrderedDict[Cid, Instant] = OrderedDict()
         """The steady time at which each blob without pins will be released, in ascending order."""
-        self.sizes: dict[Cid, int] = {}
-        """The size of each stored blob, if it is known."""
+        self._sizes: dict[Cid, int] = {}
+        self.size_bytes = 0
         self._provenance: dict[Cid, _Provenance] = {}
         self._lost: dict[Cid, int] = {}
         """The pin count of each damaged blob that is still referenced, without the user's pin."""
@@ -78,6 +81,22 @@ class PinSet:
     def counts(self) -> Mapping[Cid, int]:
         """A map from every fully stored blob to its pin count."""
         return self._pins
+
+    @property
+    def sizes(self) -> Mapping[Cid, int]:
+        """The size of each stored blob, if it is known."""
+        return self._sizes
+
+    def set_size(self, cid: Cid, size: int) -> None:
+        """Record the size of a stored blob. A size of 0 stands for an unknown one."""
+        if size:
+            self._forget_size(cid)
+            self._sizes[cid] = size
+            self.size_bytes += footprint(size)
+
+    def _forget_size(self, cid: Cid) -> None:
+        if size := self._sizes.pop(cid, 0):
+            self.size_bytes -= footprint(size)
 
     @property
     def lost(self) -> Mapping[Cid, int]:
@@ -108,8 +127,8 @@ class PinSet:
         self._pins = {cid: int(cid in self._user_pins) for cid in started.blobs}
         idle = (cid for cid, wants in self._pins.items() if not wants)
         self._idle_until = OrderedDict.fromkeys(idle, self._steady.read(now) + IDLE_NS)
-        if started.blob_sizes:
-            self.sizes.update(zip(started.blobs, started.blob_sizes, strict=True))
+        for cid, size in zip(started.blobs, started.blob_sizes or (), strict=False):
+            self.set_size(cid, size)
 
     def put(self, cid: Cid, wants: int, now: Instant) -> None:
         """Record that a blob is fully stored, and add `wants` pins to it.
@@ -153,8 +172,17 @@ class PinSet:
         if cid not in self._pins:
             return [note]
         self._lost[cid] = self._pins.pop(cid) - (cid in self._user_pins)
-        self.sizes.pop(cid, None)
+        self._forget_size(cid)
+        self._provenance.setdefault(cid, _Provenance()).was_damaged = True
         return [note, *self._release_if_forgotten(cid)]
+
+    def add_lost(self, cid: Cid) -> None:
+        """Count a stored row's reference to a blob that was lost before the node started."""
+        self._lost[cid] = self._lost.get(cid, 0) + 1
+
+    def was_damaged(self, cid: Cid) -> bool:
+        """Return whether a referenced blob has been damaged, even if it has been repaired since."""
+        return cid in self._provenance and self._provenance[cid].was_damaged
 
     def begin_repair(self, cid: Cid, now: Instant) -> bool:
         """Return whether a damaged blob is still needed and was not repaired a short time ago."""
@@ -170,10 +198,6 @@ class PinSet:
     def source_of(self, cid: Cid) -> NodeId | None:
         """Return the node from which a blob was fetched in this run, if any."""
         return self._provenance[cid].source if cid in self._provenance else None
-
-    def forget_lost(self, cid: Cid) -> None:
-        """Drop all pins of a blob that has vanished from the store, so that it can be fetched."""
-        self._release(cid)
 
     def keep(self, cid: Cid, now: Instant) -> list[Effect]:
         """Pin a blob persistently on behalf of a user, even if the blob is not stored here yet."""
@@ -208,6 +232,7 @@ class PinSet:
         return [] if self._lost[cid] or cid in self._user_pins else self._release(cid)
 
     def _release(self, cid: Cid) -> list[Effect]:
-        for table in (self._pins, self._lost, self.sizes, self._idle_until, self._provenance):
+        self._forget_size(cid)
+        for table in (self._pins, self._lost, self._idle_until, self._provenance):
             table.pop(cid, None)
         return [ReleaseBlob(cid)]

@@ -189,7 +189,8 @@ class BlobServer:
         self._pushed_at.append(now)
         self._pushed.pop((cid, node), None)
         self._pushed[cid, node] = now + gap_ns
-        if len(self._pushed) > PUSHES_MAX:
+        since = now - PUSH_AGAIN_NS
+        while len(self._pushed) > PUSHES_MAX or next(iter(self._pushed.values())) < since:
             self._pushed.popitem(last=False)
         packet = self._ids.next(now)
         lifetime_ns = piece_lifetime_ns(gap_ns, self._router.pace)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
     BlobStored,
     BlobUnwanted,
@@ -20,7 +21,6 @@ from meshd.core import (
     Note,
     Persist,
     Publish,
-    SkyBlobLost,
     SkyStatementAccepted,
     SkyVersionsHeld,
     Started,
@@ -193,12 +193,11 @@ class SkyVersions:
                 return self._on_failed(cid, code, now)
             case SkyStatementAccepted():
                 return self._on_statement(event, now)
-            case SkyBlobLost(cid=cid) if cid in self._pinned:
+            case BlobDamaged(cid=cid) if cid in self._pinned:
                 self._pinned.remove(cid)
-                self._pins.forget_lost(cid)
                 # Rows are committed in order, which keeps the notifications in order.
                 rows = [_row(each) for each in self._adopted.values() if cid in each.sizes]
-                return [*rows, *self._update(now)]
+                return [BlobUnwanted(cid), *rows, *self._update(now)]
             case Started():
                 return self._start(event, now)
             case TimerFired():

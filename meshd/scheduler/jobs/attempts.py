@@ -9,7 +9,7 @@ the latest attempt.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
@@ -56,11 +56,20 @@ def next_attempt_id(view: JobView) -> JobId | None:
     return later[0] if later else None
 
 
-def next_attempt(view: JobView, home: NodeId, now: Instant) -> tuple[JobRow, list[ShardRow]]:
+def next_attempt(
+    view: JobView, home: NodeId, now: Instant, damaged: Collection[int] = ()
+) -> tuple[JobRow, list[ShardRow]]:
     """Return the job row and the shard rows with which a retry of `view` starts.
 
     The attempt delivers to the sink that has the earlier results, and its deadline starts anew.
+
+    Args:
+        damaged: The shards whose delivered results are damaged. They run again, and so do the
+            earlier shards whose outputs they take.
     """
+    again = set(damaged)
+    for index in reversed(range(view.size) if again else ()):
+        again.update(view.row.spec.shards[index].takes if index in again else ())
     earlier, rows = without_backups(view.row, view.rows)
     row = JobRow(
         spec=view.row.spec,
@@ -75,8 +84,8 @@ def next_attempt(view: JobView, home: NodeId, now: Instant) -> tuple[JobRow, lis
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")
-        if shard.phase is Phase.DELIVERED
+        if shard.phase is Phase.DELIVERED and index not in again
         else ShardRow()
-        for shard in rows
+        for index, shard in zip((*range(view.size), *earlier.copies), rows, strict=True)
     ]
     return row, shards

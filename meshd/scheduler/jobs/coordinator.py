@@ -28,6 +28,8 @@ from meshd.core import (
     PayloadLost,
     ReportJob,
 )
+from meshd.core.storage import DAMAGED
+from meshd.network.blobs.repairs import Repairs
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts, stages
 from meshd.scheduler.jobs.backups import Backups
@@ -93,7 +95,7 @@ from protocols.job import (
     ShardMessage,
     Yield,
 )
-from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 JOBS_MAX = 10_000
 """Maximum number of running jobs that one node coordinates at a time."""
@@ -125,6 +127,7 @@ class JobCoordinator:
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
         is_revoked: Callable[[NodeId], bool] = lambda node: False,
+        repairs: Repairs | None = None,
     ) -> None:
         self._me = me
         self._is_revoked = is_revoked
@@ -132,9 +135,9 @@ class JobCoordinator:
         self._loads = loads
         self._replicator = replicator
         """The Raft replication of job records, or None if jobs are never replicated."""
-        self.store = JobStore(me)
+        self.store = JobStore(me, router.steady)
         rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
-        self._leases = Leases(me, router, loads, self.store, replicator, rule)
+        self._leases = Leases(me, router, loads, self.store, replicator, rule, repairs)
         self._sink_failover = SinkFailover(
             me, router, self.store, self._leases, replicator, is_revoked
         )
@@ -151,6 +154,8 @@ class JobCoordinator:
         self._backups = Backups(self.store, self._leases, loads, self.broker, constraints)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
+        self._pinning: dict[Cid, dict[JobId, None]] = {}
+        """The jobs whose requests for each blob have neither succeeded nor failed yet."""
         self.scout = scout = Scout(me, "o", router, zones, rng)
         self._splitter = (
             None
@@ -237,24 +242,33 @@ class JobCoordinator:
         spec = job_specs.decode(event.spec)
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
-        row = replace(row, user=event.user or None)
+        row = replace(row, user=event.user or None, ahead_ns=self.store.steady.ahead_ns or None)
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
         job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
         return [*effects, *self._start(job, now)]
 
-    def retry(self, view: JobView, now: Instant) -> list[Effect]:
+    def retry(self, view: JobView, now: Instant, damaged: Collection[int] = ()) -> list[Effect]:
         """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
 
-        The attempt is reported under its own id, as in `submit`. Other jobs are left alone.
+        The attempt is reported under its own id, as in `submit`. Other jobs are left alone, except
+        a completed job with `damaged` results, whose shards run again.
         """
         name = attempts.next_attempt_id(view)
-        if name is None or view.row.status not in attempts.RETRYABLE or is_void(view):
+        is_spoilt = bool(damaged) and view.row.status is JobStatus.COMPLETED
+        if (
+            name is None
+            or not (view.row.status in attempts.RETRYABLE or is_spoilt)
+            or is_void(view)
+        ):
             return []
         if code := self._submit_refusal(name):
             return [ReportJob(name, "refused", code=code)]
         effects = self.store.forget_oldest()
-        job = self.store.add(name, *attempts.next_attempt(view, self._me, now))
+        row, shards = attempts.next_attempt(view, self._me, now, damaged)
+        job = self.store.add(
+            name, replace(row, ahead_ns=self.store.steady.ahead_ns or None), shards
+        )
         _mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
         delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
         effects += [self.store.keep_shard(job, number) for number in delivered]
@@ -300,7 +314,10 @@ class JobCoordinator:
     def forget(self, name: JobId) -> list[Effect]:
         """Delete an ended job and its stored rows. A running job is left alone."""
         job = self.store.jobs.get(name)
-        return [] if job is None or not job.has_ended else self.store.drop(job)
+        if job is None or not job.has_ended:
+            return []
+        self.broker.forget(name, len(job.shards))
+        return self.store.drop(job)
 
     # --- messages from holders and sinks --------------------------------------------------------
 
@@ -479,16 +496,21 @@ class JobCoordinator:
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
+        self._pinning.pop(stored.cid, None)
         return self._leases.checkpoints.on_blob_stored(stored.cid, now)
 
-    def on_blob_failed(self, failed: BlobFailed, now: Instant) -> list[Effect]:
-        """Handle a failed fetch, and fail any job whose own files are missing from this node."""
-        effects: list[Effect] = []
+    def on_blob_failed(self, failed: BlobFailed, now: Instant) -> None:
+        """Handle a failed fetch, and fail any job whose own files are missing from this node.
+
+        The job ends at the next timer, once all of its requests for blobs have been made.
+        """
         self._leases.checkpoints.on_blob_failed(failed.cid)
-        for job in list(self.store.running.values()) if failed.code == "blob-missing" else ():
-            if failed.cid in job.blobs:
-                effects += self._end(job, JobStatus.FAILED, failed.code, now)
-        return effects
+        for name in self._pinning.pop(failed.cid, ()):
+            if job := self.store.jobs.get(name):
+                job.on_unpinned(failed.cid)
+            if job and job.running and failed.code == "blob-missing":
+                job.fail(DAMAGED if self._leases.damage.was_damaged(failed.cid) else failed.code)
+                job.place_by(now)
 
     def wake(self, now: Instant) -> list[Effect]:
         """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
@@ -558,9 +580,9 @@ class JobCoordinator:
                 self.queue.remove(job, now)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
-                pinned = [] if job.has_ended else job.pinned_blobs
+                unpinned = [] if job.has_ended else self._unpin(job)
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
-                return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
+                return [*dropped, *self._end_children(job, now), *unpinned]
             case QuorumLost():
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)
@@ -616,6 +638,9 @@ class JobCoordinator:
         if known is not None:  # This node led the job before a restart and is resuming it.
             return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
         row = job_row_from(event.rows)
+        if row.home != self._me:  # The deadline is a date, which a doubtful jump must not reach.
+            steady = self.store.steady
+            row = replace(row, ahead_ns=steady.ahead_ns - (now - steady.earliest(now)) or None)
         job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
         self._leases.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
@@ -680,7 +705,16 @@ class JobCoordinator:
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         guardians = self._replicator.members_of(job.name) if self._replicator else ()
         source, *others = [node for node in guardians if node != self._me] or [self._me]
+        for cid in job.blobs:
+            self._pinning.setdefault(cid, {})[job.name] = None
         return [BlobWanted(cid, source, lifetime_ns, others=tuple(others)) for cid in job.blobs]
+
+    def _unpin(self, job: ActiveJob) -> list[Effect]:
+        for cid in job.blobs if self._pinning else ():
+            self._pinning.get(cid, {}).pop(job.name, None)
+            if not self._pinning.get(cid):
+                self._pinning.pop(cid, None)
+        return [BlobUnwanted(cid) for cid in job.pinned_blobs]
 
     def _end(
         self,
@@ -711,7 +745,7 @@ class JobCoordinator:
             effects += self._leases.release(job, shard, code, now)
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
-        return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
+        return [*effects, *self._end_children(job, now), *self._unpin(job)]
 
 
 def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:

@@ -116,6 +116,10 @@ class HeldShard:
             files += [(cid, home) for cid in offer.options.cids]
         return [*model, *_inputs_of(offer, home), *files]
 
+    def has(self, cid: Cid) -> bool:
+        """Return whether a blob is one that the shard needs, and that has already arrived."""
+        return cid not in self.missing and any(cid == needed for needed, _ in self.blobs)
+
     def requests(self, blobs: Iterable[tuple[Cid, NodeId]], me: NodeId) -> list[BlobWanted]:
         """Return the requests for some of the shard's `blobs`, each with its other known holders.
 

@@ -47,6 +47,7 @@ class ActiveJob:
     row: JobRow
     sink: NodeId
     deadline: Instant
+    """The mission time at which the job fails. It moves with each jump of this node's clock."""
     shards: list[ShardRow]
     """The job's rows: one for each shard, followed by one for each verification copy."""
     watches: list[ShardWatch]
@@ -118,6 +119,10 @@ class ActiveJob:
     """The jobs whose timers may have changed. The store shares it with all of its jobs."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
+    unpinned: set[Cid] = field(default_factory=set)
+    """The job's blobs that this node could not get, and to which it thus has no reference."""
+    has_met_full_store: bool = False
+    """Whether any node has lacked room for the job, without which no row need be searched."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
     """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
 
@@ -140,7 +145,7 @@ class ActiveJob:
             name=name,
             row=row,
             sink=row.sinks[-1] if row.sinks else spec.sink or row.home or me,
-            deadline=row.submitted_at + round(spec.deadline_s * SECOND),
+            deadline=row.deadline,
             shards=shards,
             watches=[ShardWatch() for _ in shards],
             consumers=consumers,
@@ -210,12 +215,20 @@ class ActiveJob:
     @property
     def pinned_blobs(self) -> list[Cid]:
         """The blobs that this node keeps until the job ends: its files and its checkpoints."""
-        return [*self.blobs, *(row.saved for row in self.shards if row.saved is not None)]
+        files = (cid for cid in self.blobs if cid not in self.unpinned)
+        return [*files, *(row.saved for row in self.shards if row.saved is not None)]
 
     @property
     def holders(self) -> tuple[NodeId, ...]:
         """The node that holds or has delivered each assigned row, with one entry per row."""
         return tuple(row.holder for row in self.shards if row.holder is not None)
+
+    @property
+    def lack_of_room(self) -> tuple[NodeId, str] | None:
+        """A node for whose store a shard or a result waits, with its error code, or None."""
+        rows = zip(self.shards, self.watches, strict=True) if self.has_met_full_store else ()
+        waiting = (watch for row, watch in rows if row.phase in (Phase.WAITING, Phase.FINISHED))
+        return next((watch.full for watch in waiting if watch.full), None)
 
     def view(self) -> JobView:
         """Return an immutable snapshot of the job for status queries."""
@@ -267,6 +280,15 @@ class ActiveJob:
         self.failure_code = code
         self._stir()
 
+    def on_unpinned(self, cid: Cid) -> None:
+        self.unpinned.add(cid)
+
+    def on_clock_jump(self, by_ns: Duration) -> None:
+        """Move the times at which the job fails or gives up its sink, since no time has passed."""
+        self.deadline = max(0, self.deadline + by_ns)
+        self.state_until = self.state_until and self.state_until + by_ns
+        self._stir()
+
     def split_into(self, split: SplitState) -> None:
         """Run the job's shards in child jobs from now on."""
         self.split = split
@@ -291,6 +313,18 @@ class ActiveJob:
         """Record that the sink is fetching a row's result, or has stored it."""
         self.unanswered.pop(number, None)
         self.watches[number].deliveries = 0
+
+    def on_sink_full(self, number: int, code: str, retry_at: Instant) -> None:
+        """Record that the sink has no room for a row's result, which its holder keeps meanwhile."""
+        self.has_met_full_store = True
+        self.on_answered(number)
+        self.watches[number].on_undelivered(self.sink, code, retry_at)
+
+    def on_holder_full(self, number: int, holder: NodeId, code: str, retry_at: Instant) -> None:
+        """Record that a row's holder had no room, and keep the row from it until `retry_at`."""
+        self.has_met_full_store = True
+        self.watches[number].on_full(holder, code)
+        self.watches[number].exclude(holder, retry_at, "had no room", code)
 
     def excuse_sink(self, now: Instant) -> None:
         """Count the sink's silence from `now`, because it has been heard or could not be."""
@@ -319,7 +353,7 @@ class ActiveJob:
 
     def _forget_announcements(self, number: int) -> None:
         self.on_answered(number)
-        self.watches[number].announced_at = 0
+        self.watches[number].forget_announcements()
 
     # --- placement ------------------------------------------------------------------------------
 
@@ -579,6 +613,8 @@ class ActiveJob:
     @property
     def search_at(self) -> Instant | None:
         """Time of the next placement attempt, delayed by any claim period; None if none is due."""
+        if self.failure_code and self.running:
+            return self.place_at
         if not self.allows(JobEvent.LEASE_GRANTED):
             return None
         times = [due_at for _, due_at in self.absent.values()]

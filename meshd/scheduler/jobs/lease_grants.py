@@ -15,6 +15,7 @@ import dataclasses
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.network.blobs.repairs import Repairs
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import offers, stages
@@ -33,6 +34,7 @@ from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.publishing import Publishing
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.setbacks import Damage
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement import holders
@@ -91,7 +93,9 @@ class LeaseGrants:
         store: JobStore,
         replicator: JobReplicator | None,
         rule: OwnPlacement | None = None,
+        repairs: Repairs | None = None,
     ) -> None:
+        self.damage = Damage(me, repairs)
         self._rule = rule
         self._me = me
         self._router = router

@@ -12,8 +12,9 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from meshd.core import Effect, FilesWanted, ReportJob
+from meshd.core.storage import DAMAGED
 from meshd.routing.blob_traffic import total_traffic
-from meshd.scheduler.jobs import offers, stages, verification
+from meshd.scheduler.jobs import offers, setbacks, stages, verification
 from meshd.scheduler.jobs.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_grants import LeaseGrants
@@ -37,7 +38,7 @@ from protocols.job import (
     ShardMessage,
 )
 from protocols.jobspec import DEFAULT_PRIORITY, RETRIES
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
 
 DELIVERY_NS = 20 * SECOND
 """Time that a sink has to acknowledge a result announcement, on top of the round-trip time."""
@@ -100,14 +101,28 @@ class Leases(LeaseGrants):
         if row.phase is not Phase.FINISHED:
             return []
         if isinstance(message, ResultUnavailable):
-            return self.reclaim(job, number, message.code, now)
+            return self._on_unavailable(job, number, message.code, now)
         return self.deliver(job, job.shard_of(number), row.delivered(message), now)
+
+    def _on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
+        """Wait for a sink that has no room, or else run the shard again."""
+        if code in setbacks.FULL:
+            count = job.watches[number].full_count
+            job.on_sink_full(number, code, now + setbacks.FULL_BACKOFF.delay_ns(count))
+            return [] if count else [ReportJob(job.name, "delayed", number, job.sink, code)]
+        if code == "blob-too-large" and job.split is None:
+            sink = self._router.directory.name_of(job.sink)
+            message = f"its result is larger than the store of {sink}; raise --blobs-max-mb there"
+            return self._count_failure(job, number, code, message, now)
+        return self.reclaim(job, number, code, now)
 
     # --- results --------------------------------------------------------------------------------
 
     def _on_finished(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
         number = finished.shard
         row = job.shards[finished.shard]
+        if row.phase is Phase.FINISHED and finished.code == DAMAGED:  # Its output is lost.
+            return self._on_failed(job, number, finished.code, finished.message, now)
         if row.phase is Phase.FINISHED:  # A retransmitted report acts as a lease renewal.
             return self.announce_result(job, number, now)
         if row.phase not in (Phase.OFFERED, Phase.HELD):
@@ -231,6 +246,12 @@ class Leases(LeaseGrants):
         if row.holder is not None:  # The node may be at fault, so try another one first.
             job.watches[shard].exclude(row.holder, now, "run failed", code)
             job.watches[shard].avoid(self._legacy_nodes_to_avoid(row.holder), now)
+        if cid := self.damage.cause_of(job, shard, code, message):
+            return self._on_damaged(job, shard, cid, code, now)
+        if row.holder is not None and self._waits_for_room(job, shard, code, message):
+            delay_ns = setbacks.FULL_BACKOFF.delay_ns(job.watches[shard].full_count)
+            job.on_holder_full(shard, row.holder, code, now + delay_ns)
+            return self.reclaim(job, shard, code, now)
         # If the run saved no newer checkpoint, the one it resumed from may have caused the failure.
         is_stuck = row.saved_ns == row.resumed_ns
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
@@ -245,14 +266,52 @@ class Leases(LeaseGrants):
                 return [*dropped, *self.reclaim(job, shard, code, now)]
             code = HOLDER_GONE
             message = self._held_inputs.describe_loss(job, shard)
-        row = job.shards[shard].failed(code, message)
-        job.put(shard, row)
-        if row.failures < job.row.spec.failures_max:
-            return [*dropped, *self.reclaim(job, shard, code, now)]
+        return [*dropped, *self._count_failure(job, shard, code, message, now)]
+
+    def _count_failure(
+        self,
+        job: ActiveJob,
+        number: int,
+        code: str,
+        message: str,
+        now: Instant,
+        *,
+        is_final: bool = False,
+    ) -> list[Effect]:
+        """Charge a row with a failure, and run it again if it has a retry left that may help."""
+        row = job.shards[number].failed(code, message)
+        job.put(number, row)
+        if row.failures < job.row.spec.failures_max and not is_final:
+            return self.reclaim(job, number, code, now)
         if job.row.spec.keep_going:
-            return [*dropped, *self.give_up(job, job.shard_of(shard), code, row.message, now)]
+            return self.give_up(job, job.shard_of(number), code, row.message, now)
         job.fail(code)
-        return [self._store.keep_shard(job, shard), *dropped]
+        return [self._store.keep_shard(job, number)]
+
+    def _waits_for_room(self, job: ActiveJob, number: int, code: str, message: str) -> bool:
+        """Return whether a run has failed for lack of room, which no passed files explain."""
+        if code == setbacks.STORE_FAILED:
+            return job.watches[number].full_count < setbacks.STORE_FAILURES_MAX
+        is_passed = self._is_caused_by_passed_files(job, number, code, message)
+        return code in setbacks.FULL and not is_passed
+
+    def _on_damaged(
+        self, job: ActiveJob, number: int, cid: Cid, code: str, now: Instant
+    ) -> list[Effect]:
+        """Run a row again that has met a damaged blob, unless that is futile."""
+        what = setbacks.name_of_blob(job, number, cid)
+        if self.damage.is_fatal(job, number, cid, code):
+            node = self._router.directory.name_of(job.spec_of(number).held_by or self._me)
+            message = f"{what} is damaged on {node}, and no other node has a copy; supply it again"
+            return self._count_failure(job, number, DAMAGED, message, now, is_final=True)
+        is_lost = cid == job.shards[number].saved and self.damage.is_beyond_repair(cid)
+        dropped = self.checkpoints.drop(job, number) if is_lost else []
+        job.watches[number].on_damage(cid)
+        if job.watches[number].damages <= setbacks.DAMAGES_MAX:
+            return [*dropped, *self.reclaim(job, number, DAMAGED, now)]
+        node = self._router.directory.name_of(job.shards[number].holder or self._me)
+        message = f"{what} was damaged again and again, last on {node}; check that node's disk"
+        return [*dropped, *self._count_failure(job, number, DAMAGED, message, now)]
 
     def give_up(
         self, job: ActiveJob, shard: int, code: str, message: str, now: Instant

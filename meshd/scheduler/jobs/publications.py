@@ -372,7 +372,7 @@ class Publications:
         repeated = doubt.publication.files if doubt else ()
         made_at = self._router.clocks.local_time(request.outputs.maker, request.made_at)
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
-            if file.published_at > made_at and file not in repeated:
+            if file.date > made_at and file not in repeated:
                 return "name-taken"
         return "" if self._files.has_room(request.files) else "files-full"
 
@@ -414,7 +414,7 @@ class Publications:
         effects: list[Effect] = []
         for key, doubt in [entry for entry in self._doubts.items() if entry[1].ask_at <= now]:
             guardians = doubt.publication.guardians
-            if doubt.publication.kept_at <= now and doubt.asked_count:
+            if doubt.publication.kept_at <= self._router.steady.earliest(now) and doubt.asked_count:
                 effects += self._settle(key, is_kept=True)
                 continue
             asked = guardians if doubt.asked_count else guardians[:1]

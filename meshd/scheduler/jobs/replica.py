@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -39,6 +39,8 @@ class ReplicatedJob:
     """This node's replica of one job: its Raft member, and the blobs needed to take over."""
 
     raft: RaftNode
+    local_deadline: Callable[[JobId, Instant], Instant] = lambda job, date: date
+    """Returns the mission time at which a job's deadline has surely passed, given its date."""
     lapsed: bool = False
     """Whether the job was abandoned long after its deadline without a committed end."""
 
@@ -90,7 +92,8 @@ class ReplicatedJob:
 
     @property
     def lapses_at(self) -> Instant:
-        return self.raft.hard_state.ends_at + self.raft.pace.stretch(LAPSE_NS)
+        ends_at = self.local_deadline(self.raft.job, self.raft.hard_state.ends_at)
+        return ends_at + self.raft.pace.stretch(LAPSE_NS)
 
     @property
     def is_waiting(self) -> bool:
@@ -140,6 +143,10 @@ class ReplicatedJob:
     @property
     def has_all_blobs(self) -> bool:
         return self.keeps_blobs and not self.fetching and not self.missing
+
+    def keeps(self, cid: Cid) -> bool:
+        """Return whether this replica has pinned a blob, as a file or as a checkpoint."""
+        return cid in self.kept or any(each.state == cid for each in self.checkpoints.values())
 
     def awaits(self, cid: Cid) -> bool:
         """Return whether this replica is fetching a blob, as a file or as a checkpoint."""

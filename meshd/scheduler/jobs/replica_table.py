@@ -49,7 +49,10 @@ class ReplicaTable:
     def remove(self, name: JobId) -> ReplicatedJob:
         self._stop(name)
         self.identities.discard(name)
-        return self.replicas.pop(name)
+        replica = self.replicas.pop(name)
+        if len(self._ended) > 2 * len(self.replicas) + 16:  # Removed jobs leave their entries.
+            self._ended = sorted(entry for entry in self._ended if entry[1] in self.replicas)
+        return replica
 
     def pop_oldest_ended(self) -> JobId | None:
         """Return the ended job with the earliest deadline, which the caller must remove."""

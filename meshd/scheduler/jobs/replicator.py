@@ -223,6 +223,7 @@ class JobReplicator:
         """The incarnation in each follower's latest reply, and until when it is presumed alive."""
         self._memory = GuardianMemory(0)
         self.departed = DepartedJobs()
+        self.was_removed: Callable[[JobId, Instant | None], bool] = lambda job, deadline: False
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -340,7 +341,7 @@ class JobReplicator:
         founders = first if replica.is_seeded else ()
         rows |= founders_row({node: self._founders[node][0] for node in founders})
         replica.reported_rows = set(rows)
-        output = replica.raft.bootstrap(rows, job.deadline, now, founders)
+        output = replica.raft.bootstrap(rows, job.row.deadline, now, founders)
         pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]
         effects += [BlobPushed(cid, node) for node in replica.raft.others for cid in pushed]
         return [*effects, *self._after(job.name, replica, output, now)]
@@ -349,6 +350,14 @@ class JobReplicator:
         """Propose rows to a job's Raft group. A `RowsCommitted` event follows once they commit."""
         replica = self.replicas[job]
         return self._after(job, replica, replica.raft.propose(rows, now), now)
+
+    def discard(self, job: JobId) -> list[Effect]:
+        """Delete the record of a job that its user has removed, even if it seems to be running."""
+        if job not in self.replicas:
+            return []
+        self._events.append(LostLeadership(job))
+        released = self._table.track_blobs(job, self.replicas[job].release_blobs())
+        return [*self._forget(job), *released]
 
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
         """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
@@ -413,6 +422,8 @@ class JobReplicator:
             is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
             if not (isinstance(message, AppendRows) or is_vouched) or is_full:
                 return effects
+            if isinstance(message, AppendRows) and self.was_removed(name, message.ends_at):
+                return effects
             self._add(name)
         replica = self.replicas[name]
         if is_vouched and isinstance(message, RequestVote):
@@ -450,7 +461,7 @@ class JobReplicator:
         ends_at = None if isinstance(message, AppendReply | VoteReply) else message.ends_at
         if replica is None:
             job = self._coordinated(message.job)
-            return job is not None and ends_at not in (None, job.deadline)
+            return job is not None and ends_at not in (None, job.row.deadline)
         if ends_at is None:
             return source in replica.strangers
         if replica.raft.hard_state.ends_at not in (0, ends_at):
@@ -582,12 +593,16 @@ class JobReplicator:
 
     def _add(self, name: JobId) -> ReplicatedJob:
         raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
-        replica = ReplicatedJob(raft)
+        replica = ReplicatedJob(raft, self._local_deadline)
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
         replica.raft.is_retiring = self._router.outages.is_retiring
         replica.raft.gaps = self._routes.new_gap_waits()
         self._table.add(name, replica)
         return replica
+
+    def _local_deadline(self, name: JobId, date: Instant) -> Instant:
+        job = self._coordinated(name)
+        return job.deadline if job else self._router.steady.surely_at(date)
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 import protocols
 from meshd.base.intake.functions import UserFunction
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
     BlobStored,
     DrainChanged,
@@ -46,11 +47,13 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.refusals import refusal
+from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.blobs import Blobs
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.acceptance import Durability
-from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.attempts import attempt_ids, first_id
 from meshd.scheduler.jobs.batches import accepts_batches
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator import JobCoordinator
@@ -62,8 +65,11 @@ from meshd.scheduler.jobs.identity import (
 )
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.replica import ReplicatedJob
 from meshd.scheduler.jobs.replicator import GUARD_PORT, JobReplicator
+from meshd.scheduler.jobs.result_retention import ResultRetention
+from meshd.scheduler.jobs.setbacks import Damage
 from meshd.scheduler.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
@@ -88,10 +94,12 @@ from protocols.job import (
     Finished,
     InputsReady,
     JobMessage,
+    JobsRemoved,
     NotLeader,
     Offer,
     Probe,
     Release,
+    RemoveJobs,
     Renew,
     ResultReady,
     ResultUnavailable,
@@ -99,10 +107,13 @@ from protocols.job import (
     Yield,
 )
 from protocols.record import Beacon, Bookings, Presence
-from protocols.types import Duration, Instant, JobId, NodeId
+from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 
 CRAFT_ROW = "craft"
 """Storage key of the row that holds the spacecraft's battery charge and temperature."""
+
+WRONG_DATE_NS = 24 * HOUR
+"""Age of an offer's deadline from which a wrong clock must be the cause, and time that it gets."""
 
 
 class SchedulerView(NamedTuple):
@@ -128,6 +139,10 @@ class Scheduler:
     """Combines a node's roles in jobs: coordinator, shard runner, sink and guardian.
 
     After each event it also publishes the node's load in a beacon, if one is due.
+
+    Args:
+        blobs: The node's blobs, of which the scheduler reads sizes and damage, or None.
+        retention: The limits on the results of ended jobs.
     """
 
     def __init__(
@@ -139,6 +154,8 @@ class Scheduler:
         rng: Random,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
+        blobs: Blobs | None = None,
+        retention: Retention = KEEP_ALL,
     ) -> None:
         me = self._me = receipts.me
         self._receipts = receipts
@@ -147,6 +164,8 @@ class Scheduler:
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
         self.gaps = self.loads.gaps
+        repairs = self._repairs = blobs.repairs if blobs else None
+        self.damage = Damage(me, repairs)
         self.replicator = JobReplicator(me, router, self.loads, self._coordinated)
         self.coordinator = JobCoordinator(
             me,
@@ -156,10 +175,11 @@ class Scheduler:
             self.replicator,
             zones,
             placement,
-            self._trust.is_revoked,
+            trust.is_revoked,
+            repairs,
         )
         self.runner = self._new_runner(policy)
-        self.sink = Sink(me, receipts.take_result_hops, router.pace, self._has_ended)
+        self._add_sink(blobs, retention)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
@@ -167,6 +187,22 @@ class Scheduler:
         """The part that hosts child jobs, or None outside a lattice."""
         self._messenger = JobMessenger(me, "y", router.pace)
         self._handlers = self._message_handlers()
+        self._ahead_ns = 0
+        """The offset of the steady clock at which the deadlines in memory were computed."""
+
+    def _add_sink(self, blobs: Blobs | None, retention: Retention) -> None:
+        """Create the parts that store results and delete them."""
+        router = self._router
+        me = self._me
+        hops = self._receipts.take_result_hops
+        self.sink = Sink(me, hops, router.pace, self._has_ended, router.steady, self._repairs)
+        sizes = blobs.pins.sizes if blobs else {}
+        self.retention = ResultRetention(retention, self.sink, router.steady, sizes)
+        self.removals = JobRemovals(
+            me, router, self.gaps, self.coordinator, self.replicator, self.sink
+        )
+        if blobs:
+            blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
 
     def _new_runner(self, policy: WorkPolicy) -> ShardRunner:
         router = self._router
@@ -199,7 +235,9 @@ class Scheduler:
             Adopt: self.runner.on_new_leader,
             Release: self.runner.on_release,
             CheckpointStored: self.runner.on_checkpoint_stored,
-            ResultReady: self.host.on_ready if self.host else self.sink.on_ready,
+            ResultReady: self._on_ready,
+            RemoveJobs: self.removals.on_request,
+            JobsRemoved: self.removals.on_removed,
             Renew: self.coordinator.on_renewal,
         }
 
@@ -256,7 +294,10 @@ class Scheduler:
         directory = self._router.directory
         present = (node for node in directory.members if node not in directory.suspects)
         is_mixed = any(map(self.replicator.runs_earlier_release, present))
-        return job if is_mixed and self.find(job) is None else identity_of(job, self._me, now)
+        # A node of an earlier release may still have the results of a removed job with this id.
+        is_used = self.removals.awaited(job) or self.removals.was_removed(job, self._me)
+        is_free = self.find(job) is None and not is_used
+        return job if is_mixed and is_free else identity_of(job, self._me, now)
 
     def durability(self, job: JobId) -> Durability | None:
         """Return how well a job is protected against lost disks, or None if it is unknown here."""
@@ -300,7 +341,7 @@ class Scheduler:
 
     def next_deadline(self) -> Instant | None:
         parts = (self.coordinator, self.runner, self.replicator, self.stealing, self.loads.shared)
-        times = [part.next_deadline() for part in parts]
+        times = [part.next_deadline() for part in (*parts, self.removals, self.retention)]
         if self.host and self.host.children:
             times.append(self.host.next_deadline())
         return min((at for at in times if at is not None), default=None)
@@ -309,11 +350,14 @@ class Scheduler:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event, and return the effects that the driver must carry out, in order."""
+        if self._router.steady.ahead_ns != self._ahead_ns:
+            self._on_clock_jump(self._router.steady.ahead_ns - self._ahead_ns)
         if isinstance(event, RoutesChanged):
             self.gaps.clear()
             self.runner.renewals.on_routes_changed(now)
             # A new contact plan can change the sunlight on which the last power report rests.
             return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
+        self.retention.before_event(now)
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now):
             # Persist a change of leadership and the new leader's actions in one commit.
@@ -325,6 +369,12 @@ class Scheduler:
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
         effects += [*self.stealing.review(now), *self.loads.shared.update(now)]
         return [*persisted, *effects, *self._beacon(now)]
+
+    def _on_clock_jump(self, by_ns: Duration) -> None:
+        self._ahead_ns += by_ns
+        self.runner.on_clock_jump(by_ns)
+        for job in self.coordinator.store.jobs.values():
+            job.on_clock_jump(by_ns)
 
     def _beacon(self, now: Instant) -> list[Effect]:
         return self.runner.beacon(now, self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS))
@@ -359,19 +409,21 @@ class Scheduler:
                 return self._on_order(event, now)
             case ShardFinished() | ShardLogged() | ShardCheckpointed():
                 return self._on_worker(event, now)
-            case BlobStored() | BlobFailed():
+            case BlobStored() | BlobFailed() | BlobDamaged():
                 return self._on_blob(event, now)
             case Started(rows=rows):
                 return self._restore(rows, now)
             case _:
                 assert isinstance(event, TimerFired)
                 effects = [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
+                effects += [*self.removals.wake(now), *self.retention.wake(now)]
                 return [*effects, *self.host.wake(now)] if self.host else effects
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         self.runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
         replicated = self.replicator.restore(rows, now)
-        results = self.sink.restore(rows, self._me)
+        results = [*self.sink.restore(rows, self._me), *self.retention.restore(rows, now)]
+        self.removals.restore(rows, now)
         effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
@@ -399,11 +451,21 @@ class Scheduler:
                 return self.coordinator.submit(event, now)
             case JobRetried(job=job):
                 view = self.find(job)
-                return [] if view is None else self.coordinator.retry(view, now)
+                return [] if view is None else self._retry(view, now)
             case JobCancelled(job=job):
                 return self.coordinator.cancel(job, now)
+            case JobForgotten(job=job, everywhere=True):
+                return self.removals.remove(job, now)
             case JobForgotten(job=job):
                 return [*self.coordinator.forget(job), *self.sink.forget(job)]
+
+    def _retry(self, view: JobView, now: Instant) -> list[Effect]:
+        """Start a job's next attempt, which also makes its damaged results on this node again."""
+        damaged = self.sink.damaged_shards(first_id(view)) if view.sink == self._me else []
+        running = len(self.coordinator.store.running)
+        effects = self.coordinator.retry(view, now, damaged)
+        has_begun = len(self.coordinator.store.running) > running
+        return [*self.sink.forget_damaged(first_id(view)), *effects] if has_begun else effects
 
     def _on_worker(
         self, event: ShardFinished | ShardLogged | ShardCheckpointed, now: Instant
@@ -416,7 +478,7 @@ class Scheduler:
             case ShardCheckpointed():
                 return self.runner.on_checkpoint(event, now)
 
-    def _on_blob(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
+    def _on_blob(self, event: BlobStored | BlobFailed | BlobDamaged, now: Instant) -> list[Effect]:
         match event:
             case BlobStored(cid=cid):
                 replicated = self.replicator.on_blob_stored(cid, now)
@@ -431,7 +493,23 @@ class Scheduler:
                 failed = self.runner.on_blob_failed(cid, code, now)
                 results = self.sink.on_blob_failed(cid, code, now)
                 self.replicator.on_blob_failed(cid, now)
-                return [*self.coordinator.on_blob_failed(event, now), *failed, *results]
+                self.coordinator.on_blob_failed(event, now)
+                return [*failed, *results]
+            case BlobDamaged(cid=cid):
+                return [*self._repair(cid, now), *self.runner.on_blob_damaged(cid, now)]
+
+    def _repair(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Request a damaged blob from the guardians of its jobs, or from the node that made it."""
+        holders: list[NodeId | None] = []
+        for replica in self.replicator.live.values():
+            holders += replica.raft.others if replica.keeps(cid) else ()
+        for job in self.coordinator.store.running.values():
+            if cid in job.pinned_blobs:
+                holders += [*self.replicator.members_of(job.name), *job.holders]
+        for name, shard in self.sink.on_blob_damaged(cid):
+            view = self.find(name)
+            holders += [row.holder for row in view.rows[shard : shard + 1]] if view else []
+        return self._repairs.request(cid, holders, now) if self._repairs else []
 
     def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
         """Handle the sink's messages to this same node immediately, instead of sending them.
@@ -482,7 +560,7 @@ class Scheduler:
         self, source: NodeId, payload: bytes, behind_ns: Duration, now: Instant
     ) -> list[Effect]:
         try:
-            message = self._in_local_time(source, protocols.JOB.decode(payload))
+            message = self._in_local_time(source, protocols.JOB.decode(payload), now)
         except ProtocolError as error:
             return [refusal(source, error)]
         if isinstance(message, Finished) and (code := self._receipts.refusal(source, message)):
@@ -498,15 +576,21 @@ class Scheduler:
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
 
-    def _in_local_time(self, source: NodeId, message: JobMessage) -> JobMessage:
+    def _on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        if self.removals.was_removed(ready.job, ready.home or source):
+            return []
+        return (self.host or self.sink).on_ready(source, ready, now)
+
+    def _in_local_time(self, source: NodeId, message: JobMessage, now: Instant) -> JobMessage:
         """Translate the instant that a message names, if any, from its sender's clock."""
         clocks = self._router.clocks
-        if not clocks.ahead_ns(source):
-            return message
         match message:
-            case Offer():
-                return replace(message, ends_at=clocks.local_time(source, message.ends_at))
-            case Decline():
+            case Offer() if source != self._me:
+                ends_at = self._router.steady.surely_at(clocks.local_time(source, message.ends_at))
+                if ends_at < now - WRONG_DATE_NS:
+                    ends_at = now + WRONG_DATE_NS
+                return message if ends_at == message.ends_at else replace(message, ends_at=ends_at)
+            case Decline() if clocks.ahead_ns(source):
                 return replace(message, until=clocks.local_time(source, message.until))
         return message
 

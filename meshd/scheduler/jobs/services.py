@@ -37,6 +37,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -363,6 +364,8 @@ class Services:
         if 0 < service.row.turns <= service.row.turn:
             return [*effects, *self._stop(service)]
         service.look_at = now + LOOK_AGAIN_NS
+        if service.failures and self._is_damaged(service.row):
+            return [*effects, *self._stop(service, DAMAGED)]
         wanted = partial(self._wanted_sites, service, now)
         effects += self._scheduler.coordinator.scout.look_up(
             wanted, now, (service.name, service.row.node)
@@ -388,6 +391,12 @@ class Services:
         turn = self._job_for(service, node, texts)
         service.row = replace(service.row, job=turn.job, node=node)
         return [*effects, _persist(service), turn]
+
+    def _is_damaged(self, row: ServiceRow) -> bool:
+        """Return whether a service's program or state has been damaged, and cannot be repaired."""
+        damage = self._scheduler.damage
+        cids = filter(None, (row.state, *row.spec.cids))
+        return any(damage.was_damaged(cid) and damage.is_beyond_repair(cid) for cid in cids)
 
     def _settle(self, service: Service, now: Instant) -> list[Effect]:
         """Record the new state, or the failure, if the service's current turn has ended."""

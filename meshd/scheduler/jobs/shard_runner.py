@@ -26,6 +26,7 @@ from meshd.core import (
     ShardLogged,
     StopShard,
 )
+from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
@@ -62,6 +63,7 @@ from protocols.job import (
     CheckpointSaved,
     CheckpointStored,
     Decline,
+    Finished,
     InputsReady,
     LogOutput,
     NotLeader,
@@ -423,6 +425,27 @@ class ShardRunner:
                 effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
         return effects
 
+    def on_blob_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Report the shards that wait to run on a damaged blob, or whose output it is.
+
+        Their coordinators place them again. A running shard reports the damage itself, if it has
+        not read the blob yet.
+        """
+        effects: list[Effect] = []
+        for shard in list(self.held.values()):
+            made = shard.finished
+            if made is not None and cid in (made.output, *(made.out_files or ())):
+                lost = Finished(*shard.lease, DAMAGED, f"blob {cid}", None, 0, 0)
+                effects += [
+                    *self._reports.flush(now),
+                    self._messenger.send(shard.scheduler, lost, now),
+                ]
+            elif shard.state in (RunState.FETCHING, RunState.QUEUED) and shard.has(cid):
+                effects += self._finish(
+                    shard, ShardFinished(shard.run, DAMAGED, f"blob {cid}"), now
+                )
+        return effects
+
     def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         shard = self._runs.get(event.run)
@@ -480,6 +503,13 @@ class ShardRunner:
                 effects += self._hand_back(self._runs[run].lease, self.supply.shortage, now)
         is_slot_free = look_at is not None and look_at <= now
         return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
+
+    def on_clock_jump(self, by_ns: Duration) -> None:
+        """Move the deadlines and the starts of the held shards, since no time has passed."""
+        for lease, shard in self.held.items():
+            shard.since += by_ns
+            shard.offer = replace(shard.offer, ends_at=shard.offer.ends_at + by_ns)
+            self._job_deadlines.set(lease, shard.offer.ends_at)
 
     def set_draining(self, draining: bool) -> None:
         """Stop or resume accepting shards, without affecting those that the node holds."""

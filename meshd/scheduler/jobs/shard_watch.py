@@ -9,7 +9,7 @@ from typing import NamedTuple
 from meshd.scheduler.jobs.lease_deadline import LEASE_NS
 from meshd.scheduler.placement.forecast import Booking
 from protocols.job import DISPLACED
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 _FULL_CODES = (": queue-full", f": {DISPLACED}")
 """The endings of the reasons that say that a node had no room for a shard."""
@@ -50,6 +50,16 @@ class ShardWatch:
     """Number of attempts that failed because another shard's output could not be fetched."""
     passing_failures: int = 0
     """Number of attempts that failed because the files of earlier stages did not arrive or fit."""
+    full: tuple[NodeId, str] | None = None
+    """The node that last had no room for the shard or for its result, with its error code."""
+    full_count: int = 0
+    """Number of times in a row that a node had no room, which sets the delay of the next try."""
+    announces_at: Instant = 0
+    """Time before which the result is not announced again to a sink that had no room."""
+    damaged: Cid | None = None
+    """The latest damaged blob that an attempt has met, or None."""
+    damages: int = 0
+    """Number of attempts that have met a damaged blob."""
     made_bytes: int = 0
     """Size of the output and the other files of the row's finished run, or 0 if it is unknown."""
     awaits_claim: bool = False
@@ -135,6 +145,26 @@ class ShardWatch:
 
     def on_made(self, size_bytes: int) -> None:
         self.made_bytes = size_bytes
+        self.full = None
+        self.full_count = 0
+
+    def on_full(self, node: NodeId, code: str) -> None:
+        self.full = (node, code)
+        self.full_count += 1
+
+    def on_undelivered(self, sink: NodeId, code: str, retry_at: Instant) -> None:
+        self.on_full(sink, code)
+        self.announced_at = 0
+        self.announces_at = retry_at
+
+    def forget_announcements(self) -> None:
+        self.announced_at = 0
+        self.announces_at = 0
+        self.full = None
+
+    def on_damage(self, cid: Cid) -> None:
+        self.damaged = cid
+        self.damages += 1
 
     def on_announcement_lost(self) -> None:
         """Let the holder's next renewal repeat an announcement, without counting the lost one."""
@@ -171,6 +201,8 @@ class ShardWatch:
             trip_ns: The one-way delay to the sink, as predicted now.
             patience_ns: Time that the sink is given to reply, on top of the round trip.
         """
+        if now < self.announces_at:
+            return True
         if now + trip_ns + SECOND > self.announced_by:
             trip_ns = self.announced_by - self.announced_at
         return self.announced_at > 0 and now < self.announced_at + 2 * trip_ns + patience_ns

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 import msgspec
 
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
+from meshd.network.blobs.repairs import Repairs
+from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, stem_of
 from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
+from protocols.bounds import DEADLINE_S_MAX
 from protocols.children import CHILD_MARK
 from protocols.job import (
     RESULTS_LOST,
@@ -37,8 +41,11 @@ results are refused as "sink-full".
 EVICTED_SHARE = 0.01
 """Share of `RESULTS_MAX` that one eviction frees, so that the search for old jobs is rare."""
 
-ABANDONED_NS = 8 * 24 * HOUR
-"""Time after its latest result at which any job has ended, since no deadline exceeds a week."""
+ABANDONED_NS = DEADLINE_S_MAX * SECOND + 24 * HOUR
+"""Time after its latest result at which any job has ended, since no deadline is further off."""
+
+_STANDING_TASK = re.compile(r"standing-[0-9a-f]{24}")
+"""Pattern of the id of the job in which a standing job processes one file."""
 
 
 class Sink:
@@ -50,6 +57,9 @@ class Sink:
     Args:
         has_ended: Returns whether the latest attempt at a job has ended, or None if this node does
             not know the job.
+
+    Attributes:
+        on_change: Is called with a job that has got a result, or is losing its last one.
     """
 
     def __init__(
@@ -58,7 +68,14 @@ class Sink:
         take_byte_hops: Callable[[Cid], int],
         pace: Pace = REAL_TIME,
         has_ended: Callable[[JobId], bool | None] = lambda job: None,
+        steady: SteadyClock | None = None,
+        repairs: Repairs | None = None,
     ) -> None:
+        self.on_change: Callable[[JobId], None] = lambda job: None
+        self._steady = steady or SteadyClock()
+        self._repairs = repairs
+        self._damaged: dict[tuple[JobId, int], None] = {}
+        """The results of which a blob has been damaged. It may have been repaired since."""
         self._has_ended = has_ended
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
@@ -85,6 +102,35 @@ class Sink:
         attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
         return {shard: row for rows in attempts for shard, row in rows.items()}
 
+    def rows_of(self, job: JobId) -> list[ResultRow]:
+        """Return every stored result of all attempts at a job."""
+        return [row for name in attempt_ids(job) for row in self.by_job.get(name, {}).values()]
+
+    def is_damaged(self, row: ResultRow) -> bool:
+        """Return whether a blob of a result is damaged, and no fetch is replacing it."""
+        return self._repairs is not None and any(map(self._repairs.is_beyond_repair, row.cids))
+
+    def damaged_shards(self, job: JobId) -> list[int]:
+        """Return the shards of a job whose results are damaged beyond repair, in order."""
+        rows = self.results_of(job) if self._damaged else {}
+        return sorted(shard for shard, row in rows.items() if self.is_damaged(row))
+
+    def is_managed(self, job: JobId) -> bool:
+        """Return whether a service, standing job or parent job takes and deletes the results."""
+        row = next(iter(self.by_job.get(job, {}).values()), None)
+        is_turn = row is not None and row.name == job and job.rpartition(".")[2].isdigit()
+        return (is_turn and "." in job) or CHILD_MARK in job or bool(_STANDING_TASK.fullmatch(job))
+
+    def has_ended(self, job: JobId, now: Instant) -> bool:
+        """Return whether a job with results here is known to have ended, or must have by now."""
+        has_ended = self._has_ended(job)
+        if has_ended is not None:
+            return has_ended
+        rows = self.results_of(job).values()
+        stored_at = max((row.stored_at or 0 for row in rows), default=0)
+        is_whole = all(len(rows) >= row.shards for row in rows)
+        return is_whole or 0 < stored_at <= self._steady.read(now) - ABANDONED_NS
+
     def origins(self, job: JobId) -> dict[JobId, NodeId]:
         """Return the origin of each job with the id `job` that has results here, by identity."""
         names = (job, *identities_among(job, self._by_stem.get(stem_of(job), ())))
@@ -108,8 +154,29 @@ class Sink:
                 job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
                 row = result_rows.decode(value)
                 self._add(JobId(job), int(shard), row)
-                effects += [BlobWanted(cid, me, FETCH_NS) for cid in row.cids]
+                for cid in row.cids:
+                    if self._repairs is None or cid in self._repairs.pins:
+                        effects.append(BlobWanted(cid, me, FETCH_NS))
+                    else:
+                        self._repairs.pins.add_lost(cid)
+                        self._damaged[JobId(job), int(shard)] = None
         return effects
+
+    def date_results(self, now: Instant) -> list[Effect]:
+        """Give the present time to one result of each job whose results have none."""
+        effects: list[Effect] = []
+        for job, rows in self.by_job.items():
+            if all(row.stored_at is None for row in rows.values()):
+                shard, row = next(iter(rows.items()))
+                dated = msgspec.structs.replace(row, stored_at=self._steady.read(now))
+                effects.append(self._keep(job, shard, dated))
+        return effects
+
+    def on_blob_damaged(self, cid: Cid) -> list[tuple[JobId, int]]:
+        """Return the results to which a damaged blob belongs."""
+        keys = [key for key, row in self.rows.items() if cid in row.cids]
+        self._damaged |= dict.fromkeys(keys)
+        return keys
 
     def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
         """Fetch a result that a coordinator has announced, or acknowledge it if already stored."""
@@ -118,6 +185,8 @@ class Sink:
         row = self.rows.get(key)
         if ready.confirmed and self._count_results(ready.job) < ready.confirmed:
             return [self._unavailable(scheduler, ready, RESULTS_LOST, now)]
+        if row is not None and row.scheduler == home and self.is_damaged(row):
+            return [*self._delete(key), *self.on_ready(scheduler, ready, now)]
         if row is not None and row.scheduler == home:
             # A rerun may have produced different bytes, but the first result stored is final.
             return [self._stored(scheduler, ready, row, now)]
@@ -144,25 +213,47 @@ class Sink:
         return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
 
     def _count_results(self, job: JobId) -> int:
-        """Return the number of stored results of an attempt at a job, and of the other attempts."""
+        """Return the number of sound results of an attempt at a job, and of the other attempts."""
         first, is_retry, _ = job.partition("~")
-        names = attempt_ids(JobId(first)) if is_retry and CHILD_MARK not in job else (job,)
-        return sum(len(self.by_job.get(name, ())) for name in names)
+        names = [*attempt_ids(JobId(first))] if is_retry and CHILD_MARK not in job else [job]
+        damaged = sum(key[0] in names and self.is_damaged(self.rows[key]) for key in self._damaged)
+        return sum(len(self.by_job.get(name, ())) for name in names) - damaged
 
     def forget(self, job: JobId) -> list[Effect]:
         """Delete all results of a job, and cancel the fetches of those that have not arrived."""
-        effects: list[Effect] = []
-        stem, mark, _ = job.partition(IDENTITY_MARK)
-        if mark and job in self.by_job:
-            self._by_stem[stem].remove(job)
-            if not self._by_stem[stem]:
-                del self._by_stem[stem]
-        for key in [(job, shard) for shard in self.by_job.pop(job, ())]:
-            effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
-            effects += map(BlobUnwanted, self.rows.pop(key).cids)
+        keys = [(job, shard) for shard in self.by_job.get(job, ())]
+        effects = [effect for key in keys for effect in self._delete(key)]
         for key in [key for key in self.expected if key[0] == job]:
             effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
         return effects
+
+    def forget_attempts(self, job: JobId) -> list[Effect]:
+        """Delete the results of all attempts at a job."""
+        known = {name for name, _ in self.expected}
+        names = [name for name in attempt_ids(job) if name in self.by_job or name in known]
+        return [effect for name in names for effect in self.forget(name)]
+
+    def forget_damaged(self, job: JobId) -> list[Effect]:
+        """Delete the damaged results of all attempts at a job, since they are being made again."""
+        names = set(attempt_ids(job))
+        keys = [key for key in self._damaged if key[0] in names and self.is_damaged(self.rows[key])]
+        return [effect for key in keys for effect in self._delete(key)]
+
+    def _delete(self, key: tuple[JobId, int]) -> list[Effect]:
+        job, shard = key
+        if len(self.by_job[job]) == 1:
+            self.on_change(job)
+            del self.by_job[job]
+            stem, mark, _ = job.partition(IDENTITY_MARK)
+            if mark:
+                self._by_stem[stem].remove(job)
+                if not self._by_stem[stem]:
+                    del self._by_stem[stem]
+        else:
+            del self.by_job[job][shard]
+        self._damaged.pop(key, None)
+        unwanted = map(BlobUnwanted, self.rows.pop(key).cids)
+        return [Persist(f"{RESULT_ROW}{job}/{shard}", None), *unwanted]
 
     def _stop_expecting(self, key: tuple[JobId, int]) -> tuple[NodeId, ResultReady]:
         """Remove an expected result, and return its coordinator and announcement."""
@@ -186,24 +277,11 @@ class Sink:
             if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
                 break
             is_needed = job.partition("~")[0] == arriving.partition("~")[0]
-            if not is_needed and self._is_evictable(job, stored_at[job], now):
+            if not is_needed and not self.is_managed(job) and self.has_ended(job, now):
                 effects += self.forget(job)
                 jobs += 1
         note = Note("results-evicted", {"jobs": jobs, "results": before - len(self.rows)})
         return [*effects, note] if effects else []
-
-    def _is_evictable(self, job: JobId, stored_at: Instant, now: Instant) -> bool:
-        """Return whether a job has ended, and no service or parent job needs its results."""
-        rows = self.by_job[job]
-        row = next(iter(rows.values()))
-        if row.name == job and job.rpartition(".")[2].isdigit() and "." in job:
-            return False  # A service names its turns so, and forgets them itself.
-        if CHILD_MARK in job:
-            return False  # A child job's host deletes it once the parent has its results.
-        has_ended = self._has_ended(job)
-        if has_ended is not None:
-            return has_ended
-        return len(rows) >= row.shards or 0 < stored_at <= now - ABANDONED_NS
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Persist and acknowledge every announced result that the newly stored blob completes."""
@@ -219,11 +297,9 @@ class Sink:
             )
             if ready.priority == URGENT_PRIORITY:
                 row = msgspec.structs.replace(row, urgent=True)
-            if 2 * len(self.rows) >= RESULTS_MAX:
-                row = msgspec.structs.replace(row, stored_at=now)
-            self._add(*key, row)
-            name = f"{RESULT_ROW}{ready.job}/{ready.result}"
-            effects.append(Persist(name, msgspec.msgpack.encode(shortened(row))))
+            row = msgspec.structs.replace(row, stored_at=self._steady.read(now))
+            effects.append(self._keep(*key, row))
+            self.on_change(ready.job)
             effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))
             effects.append(self._stored(scheduler, ready, row, now))
         return effects
@@ -237,6 +313,10 @@ class Sink:
             effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
             effects.append(self._unavailable(scheduler, ready, code, now))
         return effects
+
+    def _keep(self, job: JobId, shard: int, row: ResultRow) -> Persist:
+        self._add(job, shard, row)
+        return Persist(f"{RESULT_ROW}{job}/{shard}", msgspec.msgpack.encode(shortened(row)))
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row

@@ -26,7 +26,7 @@ from protocols.reservations import (
     without_reservations,
 )
 from protocols.sketch import Sketch
-from protocols.types import Cid, Duration, Instant, JobId, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 JOB_ROW = "job/"
 """Prefix of the storage key of a `JobRow`. The job id follows it."""
@@ -46,6 +46,10 @@ Tally: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TALLY_LIMIT)]
 A row from another node may already be at the bound. The methods of `ShardRow` therefore cap these
 counters, so that a node never writes a row that it cannot read.
 """
+
+
+ClockOffset: TypeAlias = Annotated[int, msgspec.Meta(ge=-TALLY_LIMIT, le=TALLY_LIMIT)]
+"""The time by which mission time is ahead of a node's steady clock."""
 
 
 class Phase(StrEnum):
@@ -96,7 +100,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 5
+    optional_items = 6
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -122,6 +126,13 @@ class JobRow(LastFieldOptional, frozen=True):
     """The user whose share of the mesh the job counts against, or None for the home's owner."""
     reserved: Reservations | None = None
     """The reservations of `spec` while the row is encoded (see `encode_job_row`); else None."""
+    ahead_ns: ClockOffset | None = None
+    """The offset of the coordinator's steady clock at which `deadline` is right, or None for 0."""
+
+    @property
+    def deadline(self) -> Instant:
+        """The date by which the job must end, as its home's clock had it at the submission."""
+        return self.submitted_at + round(self.spec.deadline_s * SECOND)
 
 
 class ShardRow(LastFieldOptional, frozen=True):
@@ -211,7 +222,7 @@ class ResultRow(LastFieldOptional, frozen=True):
     out_files: OutFiles | None = None
     """The other files that the program left in `out/`, or None if no node reported on them."""
     stored_at: Nanoseconds | None = None
-    """Time at which the result arrived, or None if the sink was less than half full then.
+    """The steady time at which the result arrived, or None if an earlier release has stored it.
 
     Results without a time are the oldest of a full sink, and are evicted first.
     """

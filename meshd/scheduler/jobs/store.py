@@ -8,6 +8,7 @@ import msgspec
 
 from meshd.base.timers import Timers
 from meshd.core import Effect, Persist
+from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.identity import IdentityIndex
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lifecycle import JobEvent
@@ -35,8 +36,9 @@ class JobStore:
     effect returned for it has been written.
     """
 
-    def __init__(self, me: NodeId) -> None:
+    def __init__(self, me: NodeId, steady: SteadyClock | None = None) -> None:
         self._me = me
+        self.steady = steady or SteadyClock()
         self.jobs: dict[JobId, ActiveJob] = {}
         self.running: dict[JobId, ActiveJob] = {}
         """The jobs for which `ActiveJob.running` holds."""
@@ -67,6 +69,7 @@ class JobStore:
         self.jobs[name] = job
         self.identities.add(name)
         job.on_stored(self._stirred)
+        job.on_clock_jump(self.steady.ahead_ns - (row.ahead_ns or 0))
         if job.running:
             self.running[name] = job
             if row.spec.piped:

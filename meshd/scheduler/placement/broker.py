@@ -135,6 +135,11 @@ class ResourceBroker:
         """Return a job's placements that are decided, but whose offers are not due yet."""
         return [placement for _, _, placement in self._deferred.get(job, ())]
 
+    def forget(self, job: JobId, shards: int) -> None:
+        """Drop the explanations of a job that has been deleted."""
+        for shard in range(shards):
+            self._explanations.pop((job, shard), None)
+
     def cancel(self, job: JobId) -> None:
         """Give up the deferred placements of a job that this node no longer runs."""
         if self.rule is not None:

@@ -109,6 +109,7 @@ class JobMessenger(Messenger[JobMessage]):
             return []
         self._answered.pop(answer, None)
         self._answered[answer] = now
-        if len(self._answered) > ANSWERS_MAX:
+        since = now - self._answer_gap_ns
+        while len(self._answered) > ANSWERS_MAX or next(iter(self._answered.values())) < since:
             self._answered.popitem(last=False)
         return [self.send(node, message, now)]

@@ -53,6 +53,9 @@ class TransferCosts:
             if len(self._sizes) > SIZES_MAX:
                 del self._sizes[next(iter(self._sizes))]
 
+    def forget_size(self, cid: Cid) -> None:
+        self._sizes.pop(cid, None)
+
     def size_bytes(self, cids: Iterable[Cid | None]) -> int:
         """Return the total size of the given blobs. None and unknown blobs count as 0."""
         return sum(self._sizes.get(cid, 0) for cid in cids if cid is not None)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from meshd.core import BlobWanted, SkyBlobLost
+from meshd.core import BlobDamaged, BlobWanted
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.features import NODE_FEATURES, V5
 from protocols.sky import SkyHoldings, SkyManifest
@@ -227,7 +227,7 @@ def test_a_lost_blob_is_fetched_again(is_running: bool) -> None:
     world.host("b").blobs.release(version.cid)
     assert world.host("b").blobs.size(version.cid) is None
     if is_running:
-        world.inject(world.host("b"), SkyBlobLost(version.cid))
+        world.inject(world.host("b"), BlobDamaged(version.cid))
     else:
         world.kill("b")
         world.checker.on_disk_lost(world.host("b"), DiskLoss.from_rows(world.host("b").id, {}, {}))

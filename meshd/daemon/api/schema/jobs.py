@@ -53,7 +53,7 @@ class PlanJobRequest(SubmitJobRequest, frozen=True):
     """
 
 
-AwaitedResource: TypeAlias = Literal["slot", "node", "pass", "inputs", "power"]
+AwaitedResource: TypeAlias = Literal["slot", "node", "pass", "inputs", "power", "storage"]
 """The things for which a job can wait."""
 
 
@@ -62,7 +62,8 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     reason: AwaitedResource
     """`slot` (the nodes are busy), `node` (none within reach may run it), `pass` (its node is out
-    of contact), `inputs` (they are being fetched) or `power` (its node lacks power or cooling).
+    of contact), `inputs` (they are being fetched), `power` (its node lacks power or cooling) or
+    `storage` (its node or its sink has no room).
     """
     message: str
     """The whole answer as one human-readable sentence, whose subject is the job."""
@@ -331,6 +332,21 @@ class JobOutput(msgspec.Struct):
     files_cid: str | None = None
     """Content id of a tar archive of the program's other files in `out/`; empty if it left none.
     It is null for a model, or if a node of release 0.2.0 or earlier may have discarded them.
+    """
+
+
+class RemovedJob(msgspec.Struct):
+    """A job that has been deleted with its results."""
+
+    job: str
+    """The id of the job."""
+    results: int
+    """Number of the job's results that this node has deleted."""
+    bytes: int
+    """Total size of those results. Content that something else uses stays in the store."""
+    pending: list[str]
+    """Names of the job's guardians and sinks that have not confirmed the removal yet. They are
+    told at their next contact, unless they run release 0.4.0 or earlier.
     """
 
 

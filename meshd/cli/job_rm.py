@@ -1,0 +1,67 @@
+"""The `meshd job rm` command, which deletes ended jobs and frees their results."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli.completion import complete_job
+from meshd.cli.output import Home, Json, format_bytes, format_count
+from meshd.client.connection import Client, job_path
+from meshd.host.adapters.terminal import print_json, print_line, print_status
+from protocols.errors import InputError
+
+JobNames = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[ID]...",
+        help="Ids of the jobs, or unique prefixes of the ids.",
+        autocompletion=complete_job,
+        show_default=False,
+    ),
+]
+Ended = Annotated[
+    bool,
+    typer.Option(
+        "--ended",
+        help="Delete every ended job that this node accepted or leads, and the results of all "
+        "ended jobs on this node.",
+    ),
+]
+
+
+def rm(jobs: JobNames = None, ended: Ended = False, home: Home = None, json: Json = False) -> None:
+    """Delete ended jobs, and free the space of their results.
+
+    A job is deleted with all its attempts, also on its guardians and its sink, which are told at
+    their next contact. On a sink that did not accept the job, only the results there are deleted.
+    Files that the job has published stay. The command stops at the first job that it cannot delete.
+
+    Example: meshd job rm 3f2a nightly
+    """
+    if bool(jobs) == ended:
+        raise InputError("usage", "name the jobs to delete, or give --ended, but not both")
+    client = Client(home)
+    removed: list[dict[str, Any]] = client.post("/v1/jobs/remove-ended") if ended else []
+    try:
+        for job in dict.fromkeys(jobs or ()):
+            removed.append(client.post(job_path(job, "/remove")))
+    finally:
+        for answer in () if json else removed:
+            print_line(_describe(answer))
+    if json:
+        print_json(removed)
+    elif not removed:
+        print_status("no job has ended")
+
+
+def _describe(answer: dict[str, Any]) -> str:
+    text = f"removed {answer['job']}"
+    if answer["results"]:
+        text += (
+            f" with {format_count(answer['results'], 'result')} ({format_bytes(answer['bytes'])})"
+        )
+    if answer["pending"]:
+        text += f"; not yet confirmed by {', '.join(answer['pending'])}"
+    return text

@@ -1,0 +1,50 @@
+"""The repair of damaged blobs from other holders, and the question whether one is beyond it."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from meshd.core import BlobWanted, Effect
+from meshd.network.blobs.choice import Reach, SourceCosts
+from meshd.network.blobs.pins import PinSet
+from meshd.routing.router import Router
+from protocols.types import SECOND, Cid, Instant, NodeId
+
+REPAIR_NS = 30 * SECOND
+"""Idle timeout of the fetch that replaces a damaged blob."""
+
+
+class Repairs:
+    """Starts the repair of each damaged blob that is still referenced, if it has other holders.
+
+    Args:
+        fetching: A live view of the blobs that are being fetched.
+    """
+
+    def __init__(
+        self, me: NodeId, router: Router, pins: PinSet, costs: SourceCosts, fetching: Container[Cid]
+    ) -> None:
+        self.pins = pins
+        self._me = me
+        self._router = router
+        self._costs = costs
+        self._fetching = fetching
+
+    def is_beyond_repair(self, cid: Cid) -> bool:
+        """Return whether a referenced blob is damaged, and no fetch is replacing it."""
+        return cid in self.pins.lost and cid not in self._fetching
+
+    def on_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Report a damaged blob, and request it from its source and from those who fetched it."""
+        effects = self.pins.on_damaged(cid, now)
+        known = (self.pins.source_of(cid), *self._router.blob_holders.of(cid))
+        requests = self.request(cid, known, now)
+        return effects + requests if requests and self.pins.begin_repair(cid, now) else effects
+
+    def request(self, cid: Cid, holders: Iterable[NodeId | None], now: Instant) -> list[Effect]:
+        """Return the request to repair a damaged blob, unless none of `holders` has a route."""
+        nodes = [node for node in dict.fromkeys(holders) if node is not None and node != self._me]
+        nodes = [node for node in nodes if self._costs.reach(node, now) != Reach.NO_ROUTE]
+        if not nodes or cid not in self.pins.lost:
+            return []
+        return [BlobWanted(cid, nodes[0], REPAIR_NS, others=tuple(nodes[1:]), repairs=True)]

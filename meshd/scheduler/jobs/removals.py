@@ -1,0 +1,217 @@
+"""The removal of ended jobs from all nodes that hold their records or their results.
+
+The node at which a user removes a job deletes its own part at once. In the same commit it stores
+the requests to the guardians and the sink (a transactional outbox), and retransmits them with
+backoff until they are acknowledged. A removal thus survives gaps in contact and restarts.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from itertools import islice
+
+import msgspec
+
+from meshd.base.timers import Timers
+from meshd.base.waits import Backoff
+from meshd.core import Effect, Note, Persist
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.features import V5
+from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs
+from protocols.types import HOUR, SECOND, Instant, JobId, NodeId
+
+REMOVAL_ROW = "removal/"
+"""Key prefix of an unacknowledged removal. The job and the node follow, and its value is a time."""
+
+REMOVALS_MAX = 16_384
+"""Maximum number of unacknowledged removals for one node. The oldest is given up first."""
+
+REMOVAL_NS = 90 * 24 * HOUR
+"""Time after which a node that has not acknowledged a removal is taken to be lost for good."""
+
+REMOVAL_BACKOFF = Backoff(5 * SECOND, 6 * HOUR)
+"""Delay before an unacknowledged removal is retransmitted."""
+
+RECENT_MAX = 1_024
+"""Number of removed attempts that a node remembers, so that late messages do not restore them."""
+
+
+class JobRemovals:
+    """Deletes ended jobs with all of their attempts, here and on the other nodes that hold them."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        gaps: Gaps,
+        coordinator: JobCoordinator,
+        replicator: JobReplicator,
+        sink: Sink,
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._gaps = gaps
+        self._coordinator = coordinator
+        self._replicator = replicator
+        self._sink = sink
+        self._messenger = JobMessenger(me, "rm", router.pace)
+        self._pending: dict[NodeId, dict[JobId, Instant]] = {}
+        """The steady time of each removal that a node has yet to acknowledge, oldest first."""
+        self._tries: dict[NodeId, int] = {}
+        self._timers = Timers[NodeId]()
+        self._recent: OrderedDict[JobId, tuple[NodeId | None, Instant | None]] = OrderedDict()
+        """The home and, if it is known, the deadline of each recently removed attempt."""
+        replicator.was_removed = self._had_deadline
+
+    def awaited(self, job: JobId) -> list[NodeId]:
+        """Return the nodes that have not confirmed the removal of a job yet."""
+        return sorted(node for node, jobs in self._pending.items() if job in jobs)
+
+    def was_removed(self, job: JobId, home: NodeId) -> bool:
+        """Return whether an attempt at a job from this home has been removed recently."""
+        return job in self._recent and self._recent[job][0] == home
+
+    def _had_deadline(self, job: JobId, deadline: Instant | None) -> bool:
+        return deadline is not None and job in self._recent and self._recent[job][1] == deadline
+
+    def is_in_charge(self, job: JobId) -> bool:
+        """Return whether this node may remove a job everywhere, as its home or its coordinator."""
+        led = self._coordinator.names()
+        return any(view.row.home == self._me or view.job in led for view in self._views(job))
+
+    def next_deadline(self) -> Instant | None:
+        return self._timers.next_deadline()
+
+    def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
+        own = (row for row in rows if row[0].startswith(REMOVAL_ROW))
+        for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
+            job, _, node = key.removeprefix(REMOVAL_ROW).rpartition("/")
+            self._pending.setdefault(NodeId(node), {})[JobId(job)] = at
+            self._timers.set(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
+
+    def remove(self, job: JobId, now: Instant) -> list[Effect]:
+        """Delete a job unless it is running. A node that is not in charge deletes only results.
+
+        Args:
+            job: The identity of the job's first attempt.
+        """
+        views = self._views(job)
+        if views and views[-1].row.status is JobStatus.RUNNING:
+            return []
+        if not self.is_in_charge(job):
+            return self._sink.forget_attempts(job)
+        return persist_first([*self._tell_others(job, views, now), *self._delete(job, views)])
+
+    def on_request(self, source: NodeId, request: RemoveJobs, now: Instant) -> list[Effect]:
+        """Delete the jobs that their home or a guardian has removed, and acknowledge all."""
+        effects: list[Effect] = []
+        for job in request.jobs:
+            views = self._views(job)
+            if not self._may_remove(source, job, views):
+                continue
+            if any(view.row.home == self._me for view in views):  # The sink heeds only the home.
+                effects += self._tell_others(job, views, now)
+            effects += self._delete(job, views)
+        answer = self._messenger.send(source, JobsRemoved(request.jobs), now)
+        return persist_first([*effects, answer])
+
+    def on_removed(self, source: NodeId, removed: JobsRemoved, now: Instant) -> list[Effect]:
+        """Forget the removals that a node has acknowledged, and send it the next ones."""
+        effects = self._end(source, removed.jobs)
+        if effects and source in self._pending:
+            self._tries.pop(source, None)
+            self._timers.set(source, now)
+        return effects
+
+    def wake(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for node in self._timers.pop_due(now):
+            since = self._router.steady.read(now) - REMOVAL_NS
+            effects += self._end(
+                node, [job for job, at in self._pending[node].items() if at < since]
+            )
+            if node in self._pending:
+                effects += self._send(node, now)
+        return effects
+
+    def _send(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Send a node its oldest removals. An earlier release gets them once it is upgraded."""
+        tries = self._tries.get(node, 0)
+        self._tries[node] = tries + 1
+        arrives_at = max(now, self._gaps.arrival(node, now) or now)
+        self._timers.set(node, arrives_at + REMOVAL_BACKOFF.delay_ns(tries))
+        if node in self._router.directory.members and V5 not in advertised_by(self._router, node):
+            return []
+        jobs = tuple(islice(self._pending[node], REMOVED_AT_ONCE_MAX))
+        return [self._messenger.send(node, RemoveJobs(jobs), now)]
+
+    def _views(self, job: JobId) -> list[JobView]:
+        """Return the attempts at a job of which this node has a record, the latest last."""
+        views = (self._coordinator.find(n) or self._replicator.find(n) for n in attempt_ids(job))
+        return [view for view in views if view is not None]
+
+    def _may_remove(self, source: NodeId, job: JobId, views: list[JobView]) -> bool:
+        """Return whether a node may have a job deleted here. Only the home knows better than a
+        record that shows the job running.
+        """
+        if not views:
+            return any(row.scheduler == source for row in self._sink.results_of(job).values())
+        latest = views[-1]
+        if latest.row.status is JobStatus.RUNNING:
+            return source == latest.row.home
+        return any(source in (view.row.home, *self._guardians(view)) for view in views)
+
+    def _guardians(self, view: JobView) -> tuple[NodeId, ...]:
+        replica = self._replicator.replicas.get(view.job)
+        return replica.raft.others if replica else ()
+
+    def _tell_others(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
+        nodes: set[NodeId | None] = set()
+        for view in views:
+            nodes |= {view.row.home, view.row.spec.sink, *view.row.sinks, *self._guardians(view)}
+        steady = self._router.steady.read(now)
+        effects: list[Effect] = []
+        for node in sorted(node for node in nodes if node is not None and node != self._me):
+            pending = self._pending.setdefault(node, {})
+            pending[job] = steady
+            effects.append(Persist(_key(job, node), msgspec.json.encode(steady)))
+            effects += self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
+            if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
+                self._tries.pop(node, None)
+                self._timers.set(node, now)
+        return effects
+
+    def _end(self, node: NodeId, jobs: Iterable[JobId]) -> list[Effect]:
+        pending = self._pending.get(node, {})
+        ended = [job for job in jobs if pending.pop(job, None) is not None]
+        if not pending:
+            self._pending.pop(node, None)
+            self._tries.pop(node, None)
+            self._timers.set(node, None)
+        return [Persist(_key(job, node), None) for job in ended]
+
+    def _delete(self, job: JobId, views: list[JobView]) -> list[Effect]:
+        effects: list[Effect] = []
+        for name in attempt_ids(job):
+            for row in islice(self._sink.by_job.get(name, {}).values(), 1):
+                self._recent[name] = (row.scheduler, None)
+        for view in views:
+            self._recent[view.job] = (view.row.home, view.row.deadline)
+            effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
+        while len(self._recent) > RECENT_MAX:
+            self._recent.popitem(last=False)
+        return [*effects, *self._sink.forget_attempts(job), Note("job-removed", {"job": job})]
+
+
+def _key(job: JobId, node: NodeId) -> str:
+    return f"{REMOVAL_ROW}{job}/{node}"
