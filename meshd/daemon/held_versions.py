@@ -20,6 +20,7 @@ from meshd.core import (
     RetirementsChanged,
     SkyVersionsHeld,
 )
+from meshd.core.ports import BlobUnreadable
 from meshd.daemon.api.schema import VersionInfo
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
@@ -152,7 +153,7 @@ class HeldVersions:
 
     def _read(self, held: HeldVersion) -> _Decoded:
         data = None
-        with suppress(OSError):
+        with suppress(BlobUnreadable):  # The blob stays, and the next review retries.
             data = self._context.blobs.get(held.listed.cid)
         if data is None:
             return _Decoded(None, "", f"its blob {held.listed.cid} cannot be read; check the disk")

@@ -388,6 +388,7 @@ class Blobs:
         is_local = code not in (*SOURCE_FAULTS, *UNTRUSTED, ENCRYPTION_REQUIRED)
         choice.failed[fetch.source] = code
         is_final = cid in self._pushes or (is_local and fetch.source == choice.named)
+        is_final = is_final or code == "store-failed"  # It may pass, so the pieces are kept.
         best = None if is_final else self._best_source(fetch, now)
         closed = CloseBlob(cid, keep=code not in UNTRUSTED and not (is_local and best))
         if best is None:
