@@ -276,7 +276,7 @@ class FolderWatcher:
     async def _scan(self) -> float:
         """List the folder, publish the files that are ready, and return the pause that follows."""
         self._scanning_since = trio.current_time()
-        entries = await trio.to_thread.run_sync(scan_folder, self._folder, abandon_on_cancel=True)
+        entries = await trio.to_thread.run_sync(scan_folder, self._folder, abandon_on_cancel=True)  # type: ignore[call-arg]
         scan_s = trio.current_time() - self._scanning_since
         self._scanning_since = math.inf
         self.originals.on_scanned(entries.keys())
@@ -333,7 +333,7 @@ class FolderWatcher:
         """Record why an entry is not published, and log an error unless it has been logged."""
         reason = reason.with_traceback(None)  # Its frames would keep a chunk of the file alive.
         earlier = self._pending.get(path)
-        if _is_error(reason) and (earlier is None or earlier.reason.code != reason.code):
+        if _is_error(reason) and (earlier is None or _kind(earlier.reason) != _kind(reason)):
             fields = {"path": _text(self._folder / path), "code": reason.code}
             self._context.driver.report(Note("file-skipped", {**fields, "message": reason.message}))
         pending = self._pending[path] = earlier or _Pending(reason, trio.current_time())
@@ -384,6 +384,11 @@ class FolderWatcher:
 
 def _is_error(reason: MeshError) -> bool:
     return reason.code not in (BEING_WRITTEN, TEMPORARY_NAME)
+
+
+def _kind(reason: MeshError) -> str:
+    """Return a reason's code, or one code for all the limits that a waiting file meets in turn."""
+    return "files-full" if reason.code in NO_ROOM else reason.code
 
 
 def _text(path: str | Path) -> str:
