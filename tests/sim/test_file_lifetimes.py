@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from meshd.core import (
-    BlobDamaged,
     Effect,
     FileAdded,
     FileExpected,
@@ -25,6 +24,7 @@ from protocols.cid import cid_of
 from protocols.codecs import FILE
 from protocols.files import FileChanges
 from protocols.types import HOUR, MINUTE, SECOND
+from sim.invariants import keeping
 from sim.world import World
 from tests.sim.sample_worlds import LIGHT, WORKER
 from tests.sim.test_published_files import listed, own, publish, sent  # noqa: F401 - a fixture
@@ -92,7 +92,8 @@ def test_a_full_node_refuses_a_file_by_its_disk_space_and_frees_its_blob(retenti
 
 @pytest.mark.parametrize("limit", ["retention", "store", "count"])
 def test_a_retention_by_size_removes_the_oldest_files_at_any_limit(limit, monkeypatch):
-    monkeypatch.setattr(published, "PUBLISHED_MAX", 2 if limit == "count" else 9)
+    for module in (published, keeping):
+        monkeypatch.setattr(module, "PUBLISHED_MAX", 2 if limit == "count" else 9)
     size = (2 if limit == "retention" else 9) * footprint(1)
     world = pair(Retention(size_bytes=size), 3 * footprint(1) if limit == "store" else 0)
     publish_all(world, "wxyz")
@@ -136,7 +137,6 @@ def damage(world: World, data: bytes, *, is_found_at_start: bool) -> None:
         world.restart("c")
     else:
         assert not host.blobs.verify(cid_of(data))
-        world.inject(host, BlobDamaged(cid_of(data)))
     world.run_for(REPAIR_WAIT_NS // 2)
 
 
