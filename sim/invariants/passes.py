@@ -28,12 +28,12 @@ class PassLinks(Invariant):
 
     def __post_init__(self) -> None:
         self._checked_at: dict[NodeId, Instant] = {}
-        self._plans: dict[NodeId, tuple[str, ContactPlan]] = {}
-        """The site of each node, and the plan that it was given last."""
+        self._plans: dict[NodeId, tuple[Host, ContactPlan]] = {}
+        """The host of each node, and the plan that it was given last."""
 
     def after_event(self, host: Host, step: Step) -> None:
         if type(step.event) is PlanLoaded:
-            self._plans[host.id] = host.config.site, step.event.plan
+            self._plans[host.id] = host, step.event.plan
         if step.message is None and type(step.event) is not TimerFired:
             return
         now = step.local_time
@@ -52,18 +52,19 @@ class PassLinks(Invariant):
                 continue  # The node's date has jumped, so the peer's plan ends the link.
             if link.ready and not link.standing and router.contact(link.node, now) is None:
                 is_near = _is_near_pass(host, link.node, now, CLOSING_NS)
-                is_near = is_near or self._is_expected_by_peer(host, link.node, now)
+                is_near = is_near or self._is_expected_by_peer(host, link.node, step.now)
                 require(is_near, "no link outlasts its pass by over the tolerance", host.name, link)
 
-    def _is_expected_by_peer(self, host: Host, peer: NodeId, now: Instant) -> bool:
-        """Return whether a peer with another sky predicts a pass with a host around `now`."""
+    def _is_expected_by_peer(self, host: Host, peer: NodeId, true_now: Instant) -> bool:
+        """Return whether a peer with another sky predicts a pass with a host, by its own clock."""
         if peer not in self._plans or host.id not in self._plans:
             return False
-        site, plan = self._plans[peer]
+        other, plan = self._plans[peer]
+        now = other.local_time(true_now)
         if plan.sky_digest == self._plans[host.id][1].sky_digest:
             return False
         margin_ns = host.config.pass_tolerance_ns + CLOSING_NS
-        passes = predicted_passes(plan, site, host.config.site)
+        passes = predicted_passes(plan, other.config.site, host.config.site)
         return any(begin - margin_ns <= now < finish + margin_ns for begin, finish in passes)
 
     def _count_use(self, host: Host, peer: NodeId, now: Instant) -> None:
