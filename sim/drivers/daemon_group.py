@@ -28,7 +28,6 @@ from meshd.host.config import MEMORY_MB_MAX, Config
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.errors import MeshError
-from protocols.files import OutputFile
 from protocols.letter import INBOX
 from protocols.record import Record
 from protocols.types import SECOND, Cid, Instant, PacketId
@@ -282,10 +281,10 @@ class LocalDaemonGroup:
             return False
         seed = self._environment.run_seed
         store = partial(_store, daemon)
-        if isinstance(action := command.action, Publish):
-            file = OutputFile(action.name, Cid(""), action.size_bytes)
-            if not daemon.node.files.has_room([file]):
-                return False
+        action = command.action
+        refusal = daemon.node.files.refusal
+        if isinstance(action, Publish) and refusal(action.name, action.size_bytes) == "files-full":
+            return False
         try:
             event = stored_request(seed, action, store, self._ids.__getitem__, self.now)
         except MeshError as error:

@@ -15,6 +15,7 @@ import numpy as np
 
 from meshd.base.names import did_you_mean
 from meshd.network.letters.quotas import LANE_BYTES_MAX
+from meshd.node.health.dossiers import KnownProblem
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
@@ -528,6 +529,28 @@ class ExperimentMesh:
             InputError: "unsupported-action" under any driver but `heap`.
         """
         return self._modelled("is_right").file_client.is_right(result)
+
+    def was_damaged(self, result: Arrival) -> bool:
+        """Return whether `flip_bit` has hit the file or the output of a standing job's result.
+
+        Raises:
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        return self._modelled("was_damaged").file_client.was_damaged(result)
+
+    async def problems(self, station: str, node: str) -> list[KnownProblem]:
+        """Return the problems of a node as far as a station has heard of them, as `doctor` does.
+
+        A station that is down knows of none.
+
+        Raises:
+            ScenarioError: If a name matches no node.
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        host = self._host(station, "problems")
+        subject = self._host(node, "problems").id
+        now = host.local_time(self.now)
+        return host.node.health.problems_of(subject, now) if host.node else []
 
     async def usage(self, node: str) -> NodeUsage:
         """Return the sizes of a node's database, of its blob store and of its tables in memory.

@@ -7,9 +7,9 @@ from functools import partial
 from msgspec import msgpack
 
 from meshd.core import FilePublished
+from meshd.core.files import FileExpected
 from meshd.core.health import ProblemOccurred
 from protocols.errors import MeshError
-from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid
 from sim.engine.host import Host
@@ -39,9 +39,12 @@ class FileClient:
         if host.node is None or host.blobs.full:
             return ""
         if isinstance(action, Publish):
-            file = OutputFile(action.name, Cid(""), action.size_bytes)
-            if not host.node.files.has_room([file]):
+            files = host.node.files
+            if files.refusal(action.name, action.size_bytes) == "files-full":
                 return self._refuse(host, action, "files-full")
+            if files.displaces(action.name, action.size_bytes):
+                world.inject(host, FileExpected(action.name, action.size_bytes))
+                world.run_until(world.now)
         store = partial(world.store, host.name)
         try:
             event = stored_request(world.seed, action, store, lambda n: world.host(n).id, world.now)
@@ -74,6 +77,17 @@ class FileClient:
         spec = versions[result.version - 1]
         return any(
             result.content == _expected_output(spec, cid, is_urgent=is_urgent)
+            for cid, is_urgent in self._contents.get((result.source, result.file), ())
+        )
+
+    def was_damaged(self, result: Arrival) -> bool:
+        """Return whether a bit has flipped on a result's node, in its file or in its output."""
+        flips = self._world.injector.damaged
+        damaged = {cid for _, name, cid in flips if name == result.source}
+        versions = self._programs.get(result.name, ())
+        return any(
+            cid in damaged
+            or any(_expected_output(spec, cid, is_urgent=is_urgent) in damaged for spec in versions)
             for cid, is_urgent in self._contents.get((result.source, result.file), ())
         )
 

@@ -9,8 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from meshd.core import HeldVersion, PlanLoaded, RetiredSite, RetirementsChanged, SkyVersionsHeld
+from meshd.core.health import ProblemsFound
 from meshd.network.sky.authority import usable_version
+from meshd.node.health.orbit import orbit_problems
 from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan
+from meshd.orbits.contacts.plan_builder import sky_of
 from meshd.orbits.sky import Sky
 from meshd.orbits.sky.timescale import DAY
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
@@ -84,6 +87,8 @@ class _Planner:
     plan: ContactPlan | None = None
     day: int = 0
     """The day of a rolling plan, counted from the Unix epoch."""
+    problems: tuple[tuple[str, str], ...] | None = None
+    """The problems of its orbit that the node was told last, or None if it has not been told."""
     wake_at: Instant | None = None
 
 
@@ -175,3 +180,17 @@ class NodePlanners:
             self._wake_at(host, max(due_at, at + 1))
         if plan is not before:
             self._simulator.deliver(host, PlanLoaded(plan))
+        if self._plans.rolls and host.node is not None:
+            self._check_orbit(host, planner, plan)
+
+    def _check_orbit(self, host: Host, planner: _Planner, plan: ContactPlan) -> None:
+        """Tell a node when its own elements grow old or are replaced, as its daemon would."""
+        now = host.local_time(self._simulator.now)
+        files, _ = self.files.get(host.name, (self._first, 0))
+        versions = self.versions_of(host)
+        pending = sorted({each.at for each in versions if each.at > now})
+        later = [(at, sky_with_versions(files, versions, at)) for at in pending]
+        problems = orbit_problems(sky_of(plan) or files, host.config.site, now, later)
+        if problems != planner.problems:
+            planner.problems = problems
+            self._simulator.deliver(host, ProblemsFound("daemon", problems))

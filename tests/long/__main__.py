@@ -36,8 +36,8 @@ SEEDS_PER_STEP = 20
 ODD_PEER_STEPS = 6
 """Number of steps over which the types of altered messages are spread."""
 
-LONGEST = "experiment-false-deaths"
-"""The step that starts first, so that it does not keep one processor busy after all others."""
+LONGEST = ("experiment-false-deaths", "experiment-unattended-year")
+"""The steps that start first, so that neither keeps one processor busy after all others."""
 
 PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
@@ -45,7 +45,7 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
     steps = [*_extended_tests(), *_random_scenarios(), *_experiments(renews)]
-    return sorted(steps, key=lambda step: (step.alone, step.name != LONGEST))
+    return sorted(steps, key=lambda step: (step.alone, step.name not in LONGEST))
 
 
 def _extended_tests() -> Iterator[Step]:
@@ -72,6 +72,8 @@ def _random_scenarios() -> Iterator[Step]:
     for first in SWARM_SEEDS[::SEEDS_PER_STEP]:
         seeds = ("--first-seed", str(first), "--seeds", str(SEEDS_PER_STEP), "--processes", "1")
         yield Step(f"swarm-{first}", (sys.executable, "-m", "sim.cli", "swarm", *seeds))
+    unattended = ("swarm", "--unattended", "--seeds", "500", "--processes", "1")
+    yield Step("swarm-unattended", (sys.executable, "-m", "sim.cli", *unattended))
     names = [kind.__name__ for kind in ALTERED_TYPES]
     for part in range(ODD_PEER_STEPS):
         only = ("--only", *names[part::ODD_PEER_STEPS])
