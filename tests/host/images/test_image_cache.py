@@ -152,6 +152,7 @@ async def test_entry_of_release_0_4_0_is_used_and_never_changed(node: Node) -> N
     (entry,) = node.entries
     shutil.rmtree(entry / "undo")
     (entry / "layers").unlink()
-    assert sorted(path.name for path in entry.iterdir()) == ["checksums", "rootfs", "size"]
+    (entry / "checksums").unlink()
+    assert sorted(path.name for path in entry.iterdir()) == ["rootfs", "size"]
     assert await node.listing(BASE, TWO) == "old two"
     assert await node.listing(BASE, ONE, lost=BASE) == "one"
