@@ -25,7 +25,7 @@ from sim.invariants.liveness import living_hosts
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import OutcomeRecorder
 
-STORAGE_CODES = (DAMAGED, "blob-missing", "store-full", "disk-full", "sink-full")
+STORAGE_CODES = (DAMAGED, "blob-missing", "store-full", "disk-full", "sink-full", "deadline")
 """The errors that say that a node's storage or clock has cost a file its result."""
 
 
