@@ -69,7 +69,7 @@ class StandingOutcomes(Invariant):
         if result.outcome.code not in STORAGE_CODES or member is None:
             return
         is_missing = result.outcome.code in (DAMAGED, "blob-missing")
-        is_damaged = result.outcome.code == DAMAGED and self._has_no_copy(origin, member, result)
+        is_damaged = is_missing and self._has_no_copy(origin, member, result)
         self.reached["a damaged file ended with an error"] += is_damaged
         has_lost_disk = is_missing and not self._forgetful.isdisjoint((origin.id, member.id))
         is_fair = is_damaged or waive(self.reached, Waiver.LOST_RESULTS, has_lost_disk)

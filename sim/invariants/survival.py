@@ -125,7 +125,7 @@ class JobSurvival:
         """Return whether a job has failed for a blob of its own that damage has taken for good."""
         stores = [host.blobs for host in self._remaining]
         lost = (cid for cid in view.row.spec.cids if any(each.is_lost(cid) for each in stores))
-        return view.row.code == DAMAGED and any(lost)
+        return view.row.code in (DAMAGED, "blob-missing") and any(lost)
 
     def _check_results(self, view: JobView, log: JobLog) -> None:
         is_falsified = any(
