@@ -254,6 +254,8 @@ class QuietGaps(Invariant):
     def _offend(
         self, name: str, host: Host, about: object, now: Instant, suspect: NodeId | None = None
     ) -> None:
+        if self._fault_at is not None:
+            return  # Comparing the two times later would fail if a clock has been set back.
         self._offences.setdefault((name, suspect), (now, f"{host.name}, {about}, at {now}"))
 
 
