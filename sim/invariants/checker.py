@@ -30,6 +30,7 @@ from meshd.core import (
 )
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.standing.duty import is_task
 from protocols import LinkMessage
 from protocols.errors import ProtocolError
 from protocols.frame import LENGTH_BYTES
@@ -48,7 +49,7 @@ from sim.invariants.liveness import check_liveness
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation
 from sim.invariants.tags import DECODED_SENT_TAGS, DECODED_TAGS, HEARTBEAT_TAG, message_tag
-from sim.invariants.waivers import JobAmnesia
+from sim.invariants.waivers import JobAmnesia, Waiver, waive
 from sim.outcomes.recorder import OutcomeRecorder
 
 JobIdentity: TypeAlias = tuple[JobId, NodeId | None, Instant]
@@ -334,13 +335,18 @@ class InvariantChecker:
             self._delivered = {key: what for key, what in self._delivered.items() if key[0] != job}
         if report.what == "delivered" and report.shard is not None:
             key = (job, report.shard)
-            is_first = key not in self._delivered or self._amnesia.excuses(report.job)
+            is_first = key not in self._delivered or self._may_repeat(host, report.job)
             require(is_first, "a shard is delivered once", report)
             self._delivered[key] = report.what
         if report.what in FINAL_STATUSES:
-            is_first = job not in self._ended or self._amnesia.excuses(report.job)
+            is_first = job not in self._ended or self._may_repeat(host, report.job)
             require(is_first, "a job ends once", report)
             self._ended[job] = report.what
+
+    def _may_repeat(self, host: Host, job: JobId) -> bool:
+        """Return whether a lost disk excuses a repeated report, as for a restored task's job."""
+        is_restored = is_task(job) and "jobs" in host.waived
+        return self._amnesia.excuses(job) or waive(self.reached, Waiver.RESTORED_JOB, is_restored)
 
 
 def _is_triggered(triggers: Collection[Trigger], causes: set[Trigger]) -> bool:
