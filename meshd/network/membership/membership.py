@@ -138,6 +138,8 @@ class Membership:
         """Map from each node that is declared dead to the nodes that suspect it."""
         self._awaited: set[NodeId] = set()
         """The unreachable suspects on which a later contact will give a second opinion."""
+        self._spared: dict[NodeId, Instant] = {}
+        """The time until which each suspect stays one whatever its routes, unless news arrives."""
         self._retiring: set[NodeId] = set()
         """The nodes that had a retirement, past or pending, when outages last changed."""
         self._plan_ids = router.plan_ids
@@ -245,6 +247,7 @@ class Membership:
         self._epochs.pop(node, None)
         self._accusers.pop(node, None)
         self._awaited.discard(node)
+        self._spared.pop(node, None)
         return [VerdictChanged(node, "alive")] if self._verdicts.pop(node, None) else []
 
     def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
@@ -437,7 +440,12 @@ class Membership:
 
     def _schedule_review(self, now: Instant) -> None:
         suspects = {node for node, verdict in self._verdicts.items() if verdict == "suspect"}
-        at = now + (AWAITED_REVIEW_NS if suspects <= self._awaited else REVIEW_NS)
+        times = (
+            self._spared.get(node)
+            or now + (AWAITED_REVIEW_NS if node in self._awaited else REVIEW_NS)
+            for node in suspects
+        )
+        at = max(min(times, default=now), now + REVIEW_NS)
         self._review_at = min(at, self._review_at or at) if suspects else None
 
     def _review_outages(self, event: Event, now: Instant) -> list[Effect]:
@@ -452,8 +460,11 @@ class Membership:
 
     def _review(self, node: NodeId, now: Instant) -> list[Effect]:
         before = self._verdicts.get(node)
+        spared_until = self._spared.pop(node, None)
         verdict = self._new_verdict(node, now)
         if verdict == before:
+            if spared_until not in (None, self._spared.get(node)):
+                self._schedule_review(now)
             return []
         if verdict is None:
             del self._verdicts[node]
@@ -478,6 +489,9 @@ class Membership:
         if accusers and accusers <= suspecting:
             self._accusers[node] = suspecting
             return "gone"
+        if not accusers and (until := self._spared_until(node, now)):
+            self._spared[node] = until
+            return "suspect"
         # If an accuser has withdrawn, a dead node is only suspect until the next review. Routes
         # avoid a node during its outage, so the lack of one proves nothing then.
         if accusers or is_away or self._router.is_reachable(node, now, PROMPT):
@@ -487,6 +501,18 @@ class Membership:
             return "suspect"
         self._accusers[node] = suspecting
         return "gone"
+
+    def _spared_until(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return when the report expires of a sole accuser that has counted too few passes.
+
+        No route can change the verdict on such a suspect, so it need not be polled through the gap.
+        """
+        tag = tag_of(node)
+        passes = self._suspicions.missed_passes(tag, self._epoch(node), now)
+        if len(passes) != 1 or node in self._router.outages.departures:
+            return None
+        ((accuser, count),) = passes.items()
+        return self._suspicions.expiry(tag, accuser) if 0 < count < MISSED_PASSES_MAX else None
 
     def _deserves_patience(self, node: NodeId, now: Instant) -> bool:
         """Return whether an unreachable suspect may well be alive, as a later contact will show.

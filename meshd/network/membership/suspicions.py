@@ -53,6 +53,10 @@ class Suspicions:
             if suspicion.epoch == epoch and now - issued_at < SUSPICIONS_TTL_NS
         }
 
+    def expiry(self, tag: int, author: NodeId) -> Instant:
+        """Return the time at which an author's suspicion of the node with this tag expires."""
+        return self._by_suspect[tag][author][1] + SUSPICIONS_TTL_NS
+
     def epochs(self, tag: int) -> frozenset[Instant]:
         """Return all epochs at which any author suspects the node with this tag."""
         return frozenset(each.epoch for each, _ in self._by_suspect.get(tag, {}).values())
