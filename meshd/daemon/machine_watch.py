@@ -41,6 +41,7 @@ async def watch_clock(context: DaemonContext) -> None:
     driver = context.driver
     reported = set[LinkId]()
     offset_ns = _utc_offset_ns(context)
+    _wake(context)  # The clock may have been set while the daemon was starting.
     while True:
         await trio.sleep(POLL_S)
         if clock.is_lost():
@@ -50,9 +51,7 @@ async def watch_clock(context: DaemonContext) -> None:
         if abs(step_ns) >= STEP_MIN_NS:
             code = "clock-jumped" if step_ns > 0 else "clock-slowed"
             driver.report(Note(code, {"seconds": round(abs(step_ns) / SECOND)}))
-            driver.post(TimerFired())
-            if context.plan_source is not None:
-                context.plan_source.updates.wake()
+            _wake(context)
         ready = (neighbour for neighbour in context.node.neighbours.view() if neighbour.ready)
         found = [(each, problem) for each in ready if (problem := clock_mismatch(context, each))]
         for neighbour, problem in found:
@@ -71,6 +70,13 @@ async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:
             context.driver.post(AddressesChanged(listeners.announced))
             announced = " ".join(listeners.announced)
             context.driver.report(Note("addresses-changed", {"announced": announced}))
+
+
+def _wake(context: DaemonContext) -> None:
+    """Make the node and the planner compare their deadlines with the clock."""
+    context.driver.post(TimerFired())
+    if context.plan_source is not None:
+        context.plan_source.updates.wake()
 
 
 def _utc_offset_ns(context: DaemonContext) -> int:

@@ -14,7 +14,6 @@ import sim
 from meshd.daemon import up
 from meshd.daemon.api.schema import PingRequest
 from meshd.host.adapters.clock import MissionClock, parse_instant
-from meshd.host.adapters.identity import load_or_create
 from meshd.host.adapters.interfaces import dialable, stand_in
 from meshd.host.config import Config
 from protocols.types import HOUR, MINUTE, SECOND
@@ -152,15 +151,22 @@ def test_a_waiting_letter_outlasts_steps_of_twenty_years_in_both_directions(tmp_
     set_date(0)
     command = [sys.executable, "-c", WITH_DATE, "up", "--name", "a", "--home", home, days]
     daemon = subprocess.Popen(command)
+    other = tmp_path / "b"
+    peer = subprocess.Popen([sys.executable, "-m", "meshd.cli", "up", "--name=b", "--home", other])
     try:
-        patience.until(lambda: days_left() == [], 30)
-        absent = load_or_create(tmp_path / "absent.key").node_id
-        sent = meshd("letter", "send", absent, "hello", "--no-wait", "--lifetime=2d", home=home)
+        patience.until(lambda: days_left() == [] and meshd("status", home=other).code == 0, 30)
+        meshd("connect", meshd("id", "--address", home=other).out.strip(), home=home)
+        patience.until(lambda: meshd("send", "b", "first", home=home).code == 0, 30)
+        peer.kill()
+        peer.wait()
+        sent = meshd("letter", "send", "b", "hello", "--no-wait", "--lifetime=2d", home=home)
         assert sent.code == 0, sent.err
         for offset in (7_305, -7_305, 0):
             set_date(offset)
             patience.until(lambda: days_left() == [2], 30)
     finally:
+        peer.kill()
+        peer.wait()
         daemon.terminate()
         patience.communicate(daemon, 30)
     assert daemon.returncode == 0
