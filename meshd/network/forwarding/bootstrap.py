@@ -60,6 +60,9 @@ STABLE_NS = 10 * SECOND
 PLAN_REVIEW_NS = SECOND
 """Interval at which a node with a bootstrap link checks whether a predicted gap has begun."""
 
+GAP_REVIEW_NS = 10 * MINUTE
+"""Interval at which a node without seeds checks that a gap is still predicted."""
+
 RECORD_GAP_NS = MINUTE
 """Minimum interval at which a linked node updates its record of the sites that run a daemon."""
 
@@ -217,9 +220,9 @@ class Bootstrap:
         self._release_at = now + STABLE_NS
         return self._join(seeds, now)
 
-    def _next_plan_review(self, now: Instant) -> Instant:
+    def _next_plan_review(self, now: Instant, idle_ns: Duration = ANSWER_NS) -> Instant:
         """Return when the contacts next change, or sooner, as the plan or members may change."""
-        latest = now + (PLAN_REVIEW_NS if self._requested else ANSWER_NS)
+        latest = now + (PLAN_REVIEW_NS if self._requested else idle_ns)
         return min(latest, self._router.planned_peers(now).until or latest)
 
     # --- searching --------------------------------------------------------------------------------
@@ -252,7 +255,8 @@ class Bootstrap:
             self._gaps.infer_join(self._former)
         if self._gaps.is_gap(now):
             self._missed_since = None
-            self._review_at = self._next_plan_review(now)
+            idle_ns = ANSWER_NS if self._seeds else GAP_REVIEW_NS
+            self._review_at = self._next_plan_review(now, idle_ns)
             return self._release(list(self._requested))
         if self._gaps.has_joined and self._missed_since is None:
             self._missed_since = now
