@@ -32,6 +32,7 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
     Persist,
+    ProblemNoted,
     Publish,
     ReportJob,
     SkyRulesChanged,
@@ -58,6 +59,7 @@ from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
 from meshd.network.membership.renewals import Renewals
 from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.sky.versions import SkyVersions
+from meshd.node.health.health import NOTED, Health
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import Part, subscribers_among
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
@@ -80,6 +82,7 @@ from protocols.cipher import Cipher
 from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, NodeMemory, can_decrypt
 from protocols.files import FILE_PORT
 from protocols.forward import Authenticator
+from protocols.health import HEALTH_PORT
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
 from protocols.renewal import RENEWAL_PORT
@@ -88,6 +91,7 @@ from protocols.types import Duration, Instant, NodeId
 from protocols.zones import ZONE_PORT
 
 RESERVED_PORTS = (
+    HEALTH_PORT,
     *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
     *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT, RENEWAL_PORT),
 )
@@ -235,7 +239,15 @@ class Node:
         health = self.router.local_health
         scope = scope_of(self.router)
         self.gossip = Gossip(
-            me, rng, signer, verifier, self.trust, health, scope, self.router.clocks
+            me,
+            rng,
+            signer,
+            verifier,
+            self.trust,
+            health,
+            scope,
+            self.router.clocks,
+            self.router.steady,
         )
         self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(
@@ -269,6 +281,14 @@ class Node:
             me, self.router, self.scheduler, self.trust, self.files, self.blobs
         )
         self.publications = Publications(me, self.router, self.scheduler, self.files)
+        self.health = Health(
+            self.router,
+            self.trust,
+            self.gossip,
+            self.blobs.pins,
+            self.standing_member,
+            self.config.store_bytes,
+        )
 
     def _use_only(self, parts: tuple[Part, ...]) -> None:
         """Choose the machines that receive events and have timers, before the first event."""
@@ -310,6 +330,7 @@ class Node:
             self.sky,
             self.publications,
             self.renewals,
+            self.health,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -477,6 +498,8 @@ class Node:
                     self._commits = True
                 elif type(effect) is Note:
                     self.refusals.on_note(effect, now)
+                    if effect.code in NOTED:
+                        joined += self._deliver(ProblemNoted(effect), now)
                 joined.append(effect)
                 continue
             # Once the forwarder has a packet, any later event may send it. A payload that follows

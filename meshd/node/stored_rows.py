@@ -33,6 +33,8 @@ from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN
 from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
 from meshd.network.membership.renewals import RENEWAL_ROW, read_renewal_row
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
+from meshd.node.health.dossiers import DOSSIER_ROW, dossier_rows
+from meshd.node.health.own_problems import PROBLEMS_ROW, problem_rows
 from meshd.routing.node_sites import SITE_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
@@ -91,6 +93,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
     ADOPTED_ROW: adopted_rows.decode,
+    PROBLEMS_ROW: problem_rows.decode,
+    DOSSIER_ROW: dossier_rows.decode,
     CERTIFICATE_ROW: partial(_decode, type=SignedCertificate),
     RENEWAL_ROW: read_renewal_row,
     CLOCK_ROW: clock_rows.decode,

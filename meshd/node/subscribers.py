@@ -121,12 +121,20 @@ class Part(IntEnum):
     SKY = 17
     PUBLICATIONS = 18
     RENEWALS = 19
-    ROLL_CALLS = 20
+    HEALTH = 20
+    ROLL_CALLS = 21
     """This machine comes last, because only some nodes have it."""
 
 
 _Subscribers: TypeAlias = dict[type, tuple[Part, ...]]
 """The machines that receive each type of event or link message, in the order of delivery."""
+
+_HEALTH_EVENTS = (
+    *(Started, StoreChanged, ProblemsFound, ProblemOccurred, ProblemNoted),
+    *(BlobStored, BlobUnwanted, BlobDamaged, ReportJob, LinkReady, LinkLost, ClockMeasured),
+    *(StatementAccepted, PayloadArrived, TrustRevoked, NodeForgotten),
+)
+"""The events that `Health` receives, after all machines whose state it reads."""
 
 
 @cache
@@ -160,6 +168,8 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table.get(kind, ()), Part.RENEWALS)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
+    for kind in _HEALTH_EVENTS:
+        table[kind] = (*table.get(kind, ()), Part.HEALTH)
     return {
         kind: tuple(part.value for part in machines if part in parts)
         for kind, machines in table.items()
@@ -203,7 +213,6 @@ def _lifecycle_subscribers() -> _Subscribers:
         StoreChanged: (Part.LETTERS,),
         **dict.fromkeys((Draining, DrainChanged), (Part.FORWARDER, Part.SCHEDULER)),
         Leaving: (Part.MEMBERSHIP,),
-        **dict.fromkeys((ProblemsFound, ProblemOccurred, ProblemNoted), ()),
     }
 
 
