@@ -56,7 +56,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import scope_of
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
-from meshd.network.membership.renewals import Renewals
+from meshd.network.membership.renewals import CertificateRenewals
 from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
@@ -231,7 +231,7 @@ class Node:
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
         self.trust = Trust(me, config.trust, verifier, self.router.steady)
-        self.renewals = Renewals(me, self.router, self.trust)
+        self.renewals = CertificateRenewals(me, self.router, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)

@@ -90,7 +90,7 @@ def read_renewal_row(value: bytes) -> HeldRenewal:
     return HeldRenewal(row, decode_certificate(row.certificate))
 
 
-class Renewals:
+class CertificateRenewals:
     """The state machine for both ends of a renewal.
 
     Attributes:
