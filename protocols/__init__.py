@@ -10,7 +10,8 @@ docs/reference/protocol.md.
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | CheckpointStored, Overdue, Finished, OutputsPublished, Release, |
-|                            | ResultReady, ResultStored, ResultUnavailable                    |
+|                            | ResultReady, ResultStored, ResultUnavailable, RemoveJobs,       |
+|                            | JobsRemoved                                                     |
 | packet port "blob"         | Want, Chunk, Missing, Referral, Pending                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | JobExists, CheckpointAvailable, NodeHeartbeat,                  |

@@ -205,6 +205,7 @@ GROUPS = {
         "job.cancel",
         "job.retry",
         "job_result.result",
+        "job_rm.rm",
     ),
     "blob": (
         "Store and fetch files, addressed by their content hash.",

@@ -154,6 +154,22 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.cancel, id))
 
+    async def remove_job(self, id: str) -> dict[str, Any]:
+        """Delete an ended job and its results, also on its guardians and its sink.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Returns:
+            A `RemovedJob` record. Its "pending" names the nodes that have yet to confirm.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several,
+                "still-running" if the job has not ended, "job-in-use" if it is part of a service,
+                or "not-leading" if another node must remove it.
+        """
+        return await self._run(partial(self._mesh.remove_job, id))
+
     async def retry(self, id: str) -> dict[str, Any]:
         """Run the shards of a failed or cancelled job that have no result, without waiting.
 

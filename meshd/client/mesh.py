@@ -374,6 +374,22 @@ class Mesh:
         """
         return dict(self._client.post(job_path(id, "/cancel")))
 
+    def remove_job(self, id: str) -> dict[str, Any]:
+        """Delete an ended job and its results, also on its guardians and its sink.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Returns:
+            A `RemovedJob` record. Its "pending" names the nodes that have yet to confirm.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several,
+                "still-running" if the job has not ended, "job-in-use" if it is part of a service,
+                or "not-leading" if another node must remove it.
+        """
+        return dict(self._client.post(job_path(id, "/remove")))
+
     def retry(self, id: str) -> dict[str, Any]:
         """Run the shards of a failed or cancelled job that have no result, without waiting.
 

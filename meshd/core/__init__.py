@@ -79,7 +79,6 @@ from meshd.core.events import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
-    SkyBlobLost,
     SkyRulesChanged,
     Started,
     StoreChanged,
@@ -171,7 +170,6 @@ Event: TypeAlias = (
     | AddressesChanged
     | StoreChanged
     | SkyRulesChanged
-    | SkyBlobLost
     | ModelsChanged
     | ReplicaLoadChanged
     | Leaving

@@ -400,10 +400,3 @@ class BlobRejected:
     cid: Cid
     code: str
     """The reason, such as "hash-mismatch" or "store-full"."""
-
-
-@dataclass(frozen=True, slots=True)
-class SkyBlobLost:
-    """A report that the blob of a held version of the sky is no longer in the blob store."""
-
-    cid: Cid

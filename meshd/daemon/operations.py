@@ -20,6 +20,7 @@ from meshd.daemon.handlers.disk import DiskApi
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
+from meshd.daemon.handlers.job_removal import JobRemovalApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.handlers.letters import LettersApi
 from meshd.daemon.handlers.links import LinksApi
@@ -77,6 +78,7 @@ class DaemonApi:
         self.elements = ElementUpdater(context)
         self.letters = LettersApi(context)
         self.jobs = JobsApi(context)
+        self.job_removal = JobRemovalApi(context)
         self.usage = UsageApi(context)
         self.placement = PlacementApi(context)
         self.regions = RegionsApi(context)
@@ -303,7 +305,9 @@ OPERATIONS: tuple[Operation, ...] = (
         "Explain the choice of node for a shard",
         PlacementApi.explain,
     ),
-    Operation("GET", "/v1/jobs/{job}/result", "List a job's outputs, as blobs", JobsApi.result),
+    Operation(
+        "GET", "/v1/jobs/{job}/result", "List a job's outputs, as blobs", JobsApi.verified_result
+    ),
     Operation("POST", "/v1/jobs/run", "Submit a job and wait for its outputs", JobsApi.run),
     Operation(
         "GET",
@@ -326,6 +330,15 @@ OPERATIONS: tuple[Operation, ...] = (
         waits=Waits("follow"),
     ),
     Operation("POST", "/v1/jobs/{job}/cancel", "Cancel a running job", JobsApi.cancel),
+    Operation(
+        "POST", "/v1/jobs/{job}/remove", "Delete an ended job and its results", JobRemovalApi.remove
+    ),
+    Operation(
+        "POST",
+        "/v1/jobs/remove-ended",
+        "Delete all ended jobs and their results",
+        JobRemovalApi.remove_ended,
+    ),
     Operation(
         "POST",
         "/v1/jobs/{job}/retry",

@@ -262,7 +262,15 @@ class Node:
         )
         zones = self.roll_calls.directory if self.roll_calls else None
         self.scheduler: Scheduler = Scheduler(
-            self.router, config.work, self.trust, receipts, rng, zones, config.placement
+            self.router,
+            config.work,
+            self.trust,
+            receipts,
+            rng,
+            zones,
+            config.placement,
+            self.blobs,
+            config.result_retention,
         )
         self._add_users_of_jobs(me)
         self._machines = self._all_machines()

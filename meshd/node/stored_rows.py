@@ -39,8 +39,10 @@ from meshd.routing.node_sites import SITE_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
+from meshd.scheduler.jobs.removals import REMOVAL_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, expired_rows
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
 from meshd.scheduler.jobs.states import (
@@ -71,6 +73,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     RESULT_ROW: result_rows.decode,
     PUBLICATION_ROW: publication_rows.decode,
     SERVICE_ROW: service_rows.decode,
+    EXPIRED_ROW: expired_rows.decode,
+    REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
     duty.TASK_ROW: partial(_decode, type=duty.TaskRow),
     origin_rows.STANDING_JOB_ROW: partial(_decode, type=origin_rows.StandingRow),

@@ -79,7 +79,6 @@ from meshd.core import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
-    SkyBlobLost,
     SkyRulesChanged,
     SkyStatementAccepted,
     StandingJobRemoved,
@@ -157,7 +156,7 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table[kind], Part.LISTINGS)
     for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
         table[kind] = (*table.get(kind, ()), Part.ROLL_CALLS)
-    for kind in (Started, SkyStatementAccepted, SkyBlobLost, BlobStored, BlobFailed, LinkReady):
+    for kind in (Started, SkyStatementAccepted, BlobDamaged, BlobStored, BlobFailed, LinkReady):
         table[kind] = (*table.get(kind, ()), Part.SKY)
     for kind in (Started, PayloadArrived, BlobStored, BlobFailed, BlobUnwanted):
         table[kind] = (*table[kind], Part.PUBLICATIONS)
@@ -286,7 +285,10 @@ def _transport_subscribers() -> _Subscribers:
         **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (Part.BLOBS,)),
         BlobStored: (Part.BLOBS, Part.SCHEDULER),
         BlobFailed: (Part.SCHEDULER,),
-        BlobDamaged: (Part.BLOBS,),
+        BlobDamaged: (
+            Part.BLOBS,
+            Part.SCHEDULER,
+        ),
     }
 
 

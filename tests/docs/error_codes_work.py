@@ -113,7 +113,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Wait for it with `meshd job watch`.",
         ),
         "results-evicted": (
-            "The sink was full, and deleted the results of its oldest jobs.",
+            "The results were removed, or the sink was full and deleted those of its oldest jobs.",
             "Run the job again under a new id, and save its results sooner.",
         ),
         "result-elsewhere": (
@@ -127,6 +127,18 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "no-receipts": (
             "The job ran in child jobs, whose hosts check receipts but do not pass them on.",
             "Use `meshd job show` for the node and the run time of each shard.",
+        ),
+        "results-expired": (
+            "The sink has deleted the results, under `--results-max-age` or `--results-max-mb`.",
+            "Run the job again under a new id, and save its results sooner.",
+        ),
+        "still-running": (
+            "The job has not ended, so it cannot be removed.",
+            "Wait for it, or cancel it with `meshd job cancel`.",
+        ),
+        "job-in-use": (
+            "The job is a turn of a service, or a part of a standing job or of a larger job.",
+            "Leave it; whatever started it deletes it.",
         ),
         "not-retryable": (
             "The job is running or has completed, or it has had too many attempts.",

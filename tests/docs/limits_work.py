@@ -86,6 +86,8 @@ JOBS = (
         "characters",
     ),
     Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
+    Limit("removals of jobs that await one node", "meshd.scheduler.jobs:REMOVALS_MAX"),
+    Limit("runs of a shard that meet damage at no cost", "meshd.scheduler.jobs:DAMAGES_MAX"),
     Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
     Limit(
         "standing jobs that one daemon has started",

@@ -109,6 +109,5 @@ TAGS: dict[type, str] = {
     core.NodeForgotten: "NodeForgotten",
     core.SkyStatementAccepted: "SkyStatementAccepted",
     core.SkyVersionsHeld: "SkyVersionsHeld",
-    core.SkyBlobLost: "SkyBlobLost",
 }
 """The stored name of each event, effect and signal class."""
