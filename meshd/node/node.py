@@ -62,6 +62,7 @@ from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import Part, subscribers_among
+from meshd.orbits.sky.timescale import DAY
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
@@ -276,6 +277,7 @@ class Node:
         self._machines = self._all_machines()
         self._earliest: Instant | None = None
         self._use_only(_PARTS[: len(self._machines)])
+        self._day_ends_at: Instant = 0
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
 
@@ -383,6 +385,8 @@ class Node:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
+        if now >= self._day_ends_at:
+            self._end_day(now)
         steady = self.router.steady
         if type(event) is TimerFired:
             effects = self._wake(event, now)
@@ -416,6 +420,14 @@ class Node:
         if steady.earliest(now) != earliest:
             self._touched |= self._in_use
         return row
+
+    def _end_day(self, now: Instant) -> None:
+        """Evict the old entries of caches, which would grow for years. This needs no timer."""
+        self._day_ends_at = now + DAY
+        self.forwarder.forget_expired(self.router.steady.earliest(now) - DAY)
+        self.router.blob_holders.end_day()
+        self.router.blob_traffic.end_day(self.blobs.pins)
+        self.scheduler.coordinator.broker.transfer_costs.end_day(self.blobs.pins)
 
     def _publish_presence(self, event: _PresenceChange | None, now: Instant) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):

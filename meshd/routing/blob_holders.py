@@ -6,6 +6,7 @@ entry is a hint: the holder may have evicted the blob, so a fetch always has ano
 
 from __future__ import annotations
 
+from meshd.base.ageing import AgeLimit
 from protocols.types import Cid, NodeId
 
 HELD_BLOBS_MAX = 65_536
@@ -20,6 +21,7 @@ class BlobHolders:
 
     def __init__(self) -> None:
         self._holders: dict[Cid, dict[NodeId, None]] = {}
+        self._age = AgeLimit()
 
     def add(self, cid: Cid, node: NodeId) -> None:
         """Record that a node has a blob, or is fetching it."""
@@ -28,8 +30,13 @@ class BlobHolders:
         if len(holders) > HOLDERS_KNOWN_MAX:
             del holders[next(iter(holders))]
         self._holders[cid] = holders
+        self._age.on_write()
         if len(self._holders) > HELD_BLOBS_MAX:
             del self._holders[next(iter(self._holders))]
+
+    def end_day(self) -> None:
+        """Forget the holders of the blobs of which there has been no news for two weeks."""
+        self._age.end_day(self._holders)
 
     def discard(self, cid: Cid, node: NodeId) -> None:
         """Record that a node lacks a blob."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import pairwise
 
+from meshd.base.ageing import AgeLimit
 from meshd.routing.directory import Directory
 from protocols.job import Traffic
 from protocols.types import Cid, NodeId
@@ -26,6 +27,7 @@ class BlobTraffic:
     def __init__(self, directory: Callable[[], Directory]) -> None:
         self._directory = directory
         self._by_blob: dict[Cid, Traffic] = {}
+        self._age = AgeLimit()
 
     def add(self, cid: Cid, path: Sequence[NodeId], size: int) -> None:
         """Record that `size` bytes of a blob have arrived along `path`, both ends included."""
@@ -33,9 +35,15 @@ class BlobTraffic:
         if not directory.geometry.names:
             return
         earlier = self._by_blob.get(cid)
+        if earlier is None:
+            self._age.on_write()
         self._by_blob[cid] = total_traffic((earlier, traffic_along(directory, path, size)))
         if len(self._by_blob) > METERED_BLOBS_MAX:
             del self._by_blob[next(iter(self._by_blob))]
+
+    def end_day(self, pinned: Container[Cid]) -> None:
+        """Forget the traffic of old blobs for which no job has been charged, unless pinned."""
+        self._age.end_day(self._by_blob, pinned)
 
     def take(self, cids: Iterable[Cid]) -> Traffic | None:
         """Return and forget the traffic of some blobs, or return None if there was none."""

@@ -91,10 +91,10 @@ class PlainForwarder(Forwarder):
 
     def note_received(self, packet: Packet) -> None:
         """Record an arriving packet so that later duplicates of it are recognised."""
-        self._remember(self._seen, (packet.id, len(packet.hops)))
+        self._remember(self._seen, (packet.id, len(packet.hops)), packet, expiry(packet))
         self._custody.link(packet.hops[-1].node).on_received(len(packet.payload))
         if packet.destination == self._me:
-            self._remember(self._delivered, packet.id)
+            self._remember(self._delivered, packet.id, packet, expiry(packet))
 
     def adopt(self, packet: Packet, to: NodeId, sent_at: Instant, hop_ns: Duration) -> None:
         """Take custody of a packet from the fast path, as if this forwarder had sent it.

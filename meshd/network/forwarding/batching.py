@@ -11,7 +11,7 @@ overload. Such a parcel is sent as soon as the node's event queue is empty.
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass, field, replace
 from math import inf
 
@@ -115,6 +115,8 @@ class PayloadBatcher:
         self._free_at: dict[Lane, Instant] = {}
         """Earliest time at which the next packet may be sent, per destination and priority."""
         self._parts: OrderedDict[PacketId, tuple[PartName, ...]] = OrderedDict()
+        self._expiries: deque[tuple[PacketId, Instant]] = deque(maxlen=REMEMBERED_MAX)
+        """The time at which each parcel in `_parts` expires."""
         self._bulk_parts: dict[PacketId, tuple[PartName, ...]] = {}
         """Contents of each bulk parcel that the first hop has not acknowledged yet.
 
@@ -220,6 +222,8 @@ class PayloadBatcher:
         packet = self._ids.next(now)
         packed = self._bulk_parts if first.priority is Priority.BULK else self._parts
         packed[packet] = tuple((offer.packet, offer.port) for offer in batch.offers)
+        if packed is self._parts:
+            self._expiries.append((packet, batch.expires_at))
         if len(self._parts) > REMEMBERED_MAX:
             self._parts.popitem(last=False)
         return PayloadOffered(
@@ -231,6 +235,14 @@ class PayloadBatcher:
             priority=first.priority,
             haul_bytes=sum(haul_bytes) if haul_bytes else None,
         )
+
+    def forget_expired(self, before: Instant) -> None:
+        """Forget the contents of the parcels that have expired before an instant."""
+        for packet, expires_at in self._expiries:
+            if expires_at < before:
+                self._parts.pop(packet, None)
+        kept = (each for each in self._expiries if each[0] in self._parts)
+        self._expiries = deque(kept, maxlen=REMEMBERED_MAX)
 
     def on_accepted(self, packet: PacketId) -> list[Effect]:
         """Return a `PayloadAccepted` for each payload in a packet acknowledged by the first hop."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Mapping
 from itertools import pairwise
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -85,6 +85,8 @@ from protocols.types import MINUTE, SECOND, Instant, NodeId, PacketId
 REPORT_LIFETIME_NS = 60 * SECOND
 """Time to live of a packet that reports a delivery failure to the source."""
 
+_K = TypeVar("_K")
+
 SEEN_MAX = 16_384
 """Number of recent packets remembered for duplicate detection, both per hop and on delivery."""
 
@@ -133,9 +135,9 @@ class ForwarderTables(NamedTuple):
     """Live references to a forwarder's internal state. The contents change with the next event."""
 
     custody: CustodyStore
-    seen: Mapping[Key, None]
+    seen: Mapping[Key, Instant]
     """Keys of recently accepted packets, used to recognise retransmissions."""
-    delivered: Mapping[PacketId, None]
+    delivered: Mapping[PacketId, Instant]
     """Ids of packets recently delivered at this node, used to suppress duplicates."""
 
 
@@ -161,8 +163,9 @@ class Forwarder:
         self._detours = Detours(me, router, self._custody, self.full_links)
         self._batcher = PayloadBatcher(me, router.local_health, router.pace, RouteRates(me, router))
         self.learning = LearningRouter(me, router, neighbours, self._custody, seed)
-        self._seen: OrderedDict[Key, None] = OrderedDict()
-        self._delivered: OrderedDict[PacketId, None] = OrderedDict()
+        self._seen: OrderedDict[Key, Instant] = OrderedDict()
+        self._delivered: OrderedDict[PacketId, Instant] = OrderedDict()
+        """Like `_seen`, this maps each packet to a time by which all its copies have expired."""
         self._draining = False
         self._refusers: dict[NodeId, None] = {}
         """The neighbours that have refused to relay a packet because they were draining."""
@@ -173,6 +176,14 @@ class Forwarder:
 
     def tables(self) -> ForwarderTables:
         return ForwarderTables(self._custody, self._seen, self._delivered)
+
+    def forget_expired(self, before: Instant) -> None:
+        """Forget the packets that have expired before an instant, so that no copy is left."""
+        for key in [key for key, at in self._seen.items() if at < before]:
+            del self._seen[key]
+        for packet in [packet for packet, at in self._delivered.items() if at < before]:
+            del self._delivered[packet]
+        self._batcher.forget_expired(before)
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -242,7 +253,7 @@ class Forwarder:
         effects: list[Effect] = []
         for packet in restore_packets(rows):
             custody = self._custody.add(packet, now)
-            self._remember(self._seen, (packet.id, len(packet.hops) - 1))
+            self._remember(self._seen, (packet.id, len(packet.hops) - 1), packet, now)
             effects += self._route(custody, now)
         return effects
 
@@ -375,7 +386,7 @@ class Forwarder:
             if code != CONGESTED or not is_datagram(packet):
                 return onward + self._refuse_for_room(node, packet)
             onward += self._give_up(stamped, code, now)  # A refusal would only send it astray.
-        self._remember(self._seen, key)
+        self._remember(self._seen, key, packet, now)
         if not packet.durable:
             return accepted + onward
         # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
@@ -694,7 +705,7 @@ class Forwarder:
     def _deliver(self, packet: Packet, now: Instant) -> list[Effect]:
         if packet.id in self._delivered:
             return []
-        self._remember(self._delivered, packet.id)
+        self._remember(self._delivered, packet.id, packet, now)
         news, writes = self._router.learn_from(packet, now)
         return [*news, *self._batcher.unpack(packet), *writes]
 
@@ -751,7 +762,7 @@ class Forwarder:
         )
 
     @staticmethod
-    def _remember(memory: OrderedDict, key: Key | PacketId) -> None:  # type: ignore[type-arg]
-        memory[key] = None
+    def _remember(memory: OrderedDict[_K, Instant], key: _K, packet: Packet, now: Instant) -> None:
+        memory[key] = now + packet.expires_at - packet.sent_at
         if len(memory) > SEEN_MAX:
             memory.popitem(last=False)

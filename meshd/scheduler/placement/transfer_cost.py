@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import cache, partial
 
 import numpy as np
 
+from meshd.base.ageing import AgeLimit
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
 from meshd.routing.route_rates import bottleneck_bps
@@ -41,6 +42,7 @@ class TransferCosts:
         self.me = me
         self.router = router
         self._sizes: dict[Cid, int] = {}
+        self._age = AgeLimit()
         self._delays = NOWHERE
         self._first_hops: dict[NodeId, NodeId | None] = {}
         """Cache of the next hop towards each node, valid until the router's delay table changes."""
@@ -50,11 +52,16 @@ class TransferCosts:
         if size_bytes:
             self._sizes.pop(cid, None)
             self._sizes[cid] = size_bytes
+            self._age.on_write()
             if len(self._sizes) > SIZES_MAX:
                 del self._sizes[next(iter(self._sizes))]
 
     def forget_size(self, cid: Cid) -> None:
         self._sizes.pop(cid, None)
+
+    def end_day(self, pinned: Container[Cid]) -> None:
+        """Forget the sizes of old blobs, except of those that this node has pinned."""
+        self._age.end_day(self._sizes, pinned)
 
     def size_bytes(self, cids: Iterable[Cid | None]) -> int:
         """Return the total size of the given blobs. None and unknown blobs count as 0."""
