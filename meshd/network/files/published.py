@@ -113,7 +113,7 @@ class PublishedFiles:
         self._damaged: OrderedDict[Cid, Instant] = OrderedDict()
         """The time until which each damaged blob may be stored again, earliest first."""
         self._unpinned: Counter[Cid] = Counter()
-        """For each blob that was gone at the start, the number of files without a reference."""
+        """The number of files that hold no reference, for each blob that was gone at the start."""
 
     @property
     def count(self) -> int:
