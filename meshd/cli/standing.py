@@ -39,9 +39,10 @@ from meshd.cli.output import (
     print_table,
     tabulate,
 )
+from meshd.cli.problems import describe_problem
 from meshd.client.connection import Client
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
-from meshd.host.adapters.terminal import print_json, print_warning
+from meshd.host.adapters.terminal import print_json, print_line, print_warning
 from protocols.errors import InputError
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
@@ -196,7 +197,7 @@ def _states(row: dict[str, Any]) -> str:
 
 
 def show(name: Name, home: Home = None, json: Json = False) -> None:
-    """Show what each node has last reported about a standing job.
+    """Show what each node has last reported about a standing job, and its problems.
 
     Example: meshd standing show sizes
     """
@@ -211,9 +212,17 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         "FILES WAITING": "waiting",
         "RESULTS WAITING": "uncollected",
         "SKIPPED": "skipped",
-        "PROBLEM": lambda node: node["code"] or None,
+        "PROBLEM": _problem_codes,
     }
     print_table(*tabulate(answer["nodes"], columns), "no nodes")
+    for node in answer["nodes"]:
+        for problem in node.get("problems", ()):
+            print_line(f"{node['node_name']}: {describe_problem(problem)}")
+
+
+def _problem_codes(node: dict[str, Any]) -> str | None:
+    codes = (node["code"], *(problem["code"] for problem in node.get("problems", ())))
+    return ", ".join(dict.fromkeys(filter(None, codes))) or None
 
 
 def follow(

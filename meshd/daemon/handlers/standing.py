@@ -30,6 +30,7 @@ from meshd.daemon.api.schema.standing import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
 from meshd.daemon.handlers.job_sizes import check_sizes, size_warnings
+from meshd.daemon.health import node_problems
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
@@ -267,6 +268,7 @@ class StandingApi:
             skipped=member.row.skipped,
             code=self._problem(job, member),
             version=member.row.version or None,
+            problems=node_problems(self._context, member.row.node),
         )
 
     def _problem(self, job: StandingJob, member: MemberProgress) -> str:

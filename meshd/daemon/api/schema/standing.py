@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
+from meshd.daemon.api.schema.health import NodeProblem
 
 
 class StartStandingRequest(Request, frozen=True):
@@ -52,6 +53,8 @@ class StandingNode(msgspec.Struct):
     """The reason why the node's results cannot be collected, such as `holder-gone`, or empty."""
     version: int | None
     """The version of the program that the node runs; null if it has not said."""
+    problems: list[NodeProblem]
+    """The node's problems, as far as this daemon knows them, each with the age of its report."""
 
 
 class StandingSummary(msgspec.Struct):
