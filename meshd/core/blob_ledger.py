@@ -43,7 +43,7 @@ def _copy_bytes(size: int) -> int:
 
 @dataclass(slots=True)
 class LedgerEntry:
-    """What a store knows about one complete blob."""
+    """A store's record of one complete blob."""
 
     size: int
     has_copy: bool = False

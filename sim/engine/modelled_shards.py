@@ -246,7 +246,7 @@ class ModelledWorkers:
 
 
 class _Seen(NamedTuple):
-    """What a modelled run has found in its blobs."""
+    """The facts that a modelled run has found in its blobs."""
 
     is_urgent: bool
     """Whether the run is a filter with urgent results, and has an urgent input."""

@@ -40,7 +40,7 @@ _ADVICE: dict[PartKind, str] = {
     "logs": "delete daemon.log.1",
     "other": "",
 }
-"""What frees each kind of part, with a place for the name of its job."""
+"""The advice that frees each kind of part, with a place for the name of its job."""
 
 
 class DiskApi:

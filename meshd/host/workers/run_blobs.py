@@ -61,5 +61,5 @@ class RunBlobs:
         if sum(self._store.size(cid) or 0 for cid in names) <= PUSHED_BYTES_MAX:
             self._store.check(names)  # This costs less than a thread does.
         else:
-            await trio.to_thread.run_sync(self._store.check, names, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._store.check, names)
         self._verified.update(names)

@@ -10,6 +10,7 @@ import pytest
 
 from meshd.host.adapters import blob_store
 from meshd.host.workers import environments
+from meshd.host.workers.child import arrays
 from meshd.host.workers.environments import EnvironmentCache, Reserve
 from tests.host.adapters.test_blob_damage import flip
 from tests.host.workers.test_pool import NEGATE, npy
@@ -80,3 +81,14 @@ async def test_a_damaged_environment_is_built_anew_from_verified_blobs(
             assert (entry / "lib" / "module.py").read_text() == "GAIN = 2"
             (entry / "lib" / "module.py").write_text(content)
     assert steps == ["verify", "build"] * 2
+
+
+def test_an_input_that_cannot_be_opened_at_present_is_not_called_bad(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_descriptor(*arguments: object) -> None:
+        raise OSError(errno.ENFILE, "Too many open files in system")
+
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="Too many"):
+        patch.setattr(Path, "open", no_descriptor)
+        arrays.read(tmp_path / "input.npy")

@@ -143,6 +143,22 @@ CABLES = {
 """Scenario keys for three nodes in a line."""
 
 
+def test_flow_ends_when_a_bit_of_its_blob_flips() -> None:
+    scenario = scenario_with(CABLES)
+    world = build_world(scenario, build_topology(scenario, Path()), 1, "flows")
+    cid = world.store("a", RepeatedBytes(b"abcdefgh", 20_000_000))
+    world.run_for(3 * SECOND)
+    world.inject(world.host("c"), BlobWanted(cid, world.host("a").id, 10 * SECOND))
+    assert world.flows is not None
+    while not world.flows.moved_bytes:
+        world.run_for(SECOND // 1_000)
+        world.flows.settle()
+    world.injector.damage(world.host("a"), cid)
+    world.run_for(2 * SECOND)
+    assert world.host("c").blobs.size(cid) is None and world.node("c").blobs.progress(cid) is None
+    assert world.node("a").blobs.pins.damaged_count == 1
+
+
 def test_flow_is_counted_for_the_ledger_and_in_the_traffic_of_each_link() -> None:
     scenario = scenario_with(CABLES)
     world = build_world(scenario, build_topology(scenario, Path()), 1, "flows")

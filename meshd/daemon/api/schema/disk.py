@@ -21,7 +21,7 @@ PartKind: TypeAlias = Literal[
     "logs",
     "other",
 ]
-"""What a part of a daemon's home is used for."""
+"""The purpose of a part of a daemon's home."""
 
 
 class DiskPart(msgspec.Struct):
@@ -40,7 +40,7 @@ class DiskPart(msgspec.Struct):
 
 
 class DiskUsage(msgspec.Struct):
-    """What uses the disk space of a daemon's home."""
+    """The disk space of a daemon's home, by purpose."""
 
     home: str
     """The path of the home folder."""

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.host.workers.child.passing_errors import raise_if_passing
 from protocols.errors import MeshError
 
 Array = NDArray[Any]
@@ -69,6 +70,7 @@ def read(path: Path, *, mapped: bool = False) -> dict[str, Array]:
             else:
                 arrays = {"": np.lib.format.read_array(file, allow_pickle=False)}
     except _NOT_ARRAYS as error:
+        raise_if_passing(error)
         raise MeshError("bad-input", f"the input is not a .npy or .npz file: {error}") from None
     for name, array in arrays.items():
         if array.dtype.kind not in _KINDS:

@@ -23,6 +23,7 @@ from meshd.core import RunShard
 from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
+from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.process_tree import ProcessTree
 from meshd.host.workers.child.python_command import open_stdin
 from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program, text_end
@@ -145,6 +146,7 @@ def _start(
             with confining(confinement, streams) as confine:
                 return _spawn(shard, folder.work, streams, confine, image)
     except (OSError, subprocess.SubprocessError, ValueError) as error:
+        raise_if_passing(error)
         message = f"cannot run {shard.command[0]!r}: {error}"
         if isinstance(error, FileNotFoundError):
             lacks = "image lacks the program, or" if image else "node lacks"

@@ -14,6 +14,7 @@ from typing import Any
 
 from meshd.core import RunShard
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
+from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 
 RUN_FOLDER = "run"
@@ -142,6 +143,7 @@ class RunFolder:
                     size = os.fstat(source.fileno()).st_size
                     unpack(source, self.work / PASSED_FOLDER / name, bytes_max=size)
         except ArchiveError as error:
+            raise_if_passing(error.__context__)
             shutil.rmtree(self.work / PASSED_FOLDER, ignore_errors=True)
             return f"they cannot be unpacked: {error.message}"
         return ""
