@@ -70,5 +70,5 @@ def name_of_blob(job: ActiveJob, number: int, cid: Cid) -> str:
         return f"the output of shard {index}"
     if cid == work.model:
         return f"the job's model or program ({cid})"
-    paths = (file.path for file in (*work.files, *shard.files) if file.cid == cid)
+    paths = (file.path for file in work.files if file.cid == cid)
     return f"the file {next(paths, cid)}"

@@ -398,6 +398,8 @@ def test_job_without_its_blobs_fails() -> None:
     harness.coordinator.on_blob_failed(BlobFailed(OTHER, "blob-missing"), T0)
     assert harness.status[0] is JobStatus.RUNNING
     harness.coordinator.on_blob_failed(BlobFailed(OUT, "blob-missing"), T0)
+    assert harness.coordinator.next_deadline() == T0
+    harness.coordinator.wake(T0)
     assert harness.status == (JobStatus.FAILED, "blob-missing")
 
 

@@ -1,0 +1,361 @@
+"""Tests of ordinary jobs under damage, full stores and wrong clocks, and of their deletion."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+from meshd.core import JobForgotten, JobRetried
+from meshd.core.storage import Retention
+from meshd.scheduler.jobs.removals import REMOVAL_ROW
+from meshd.scheduler.jobs.result_retention import NEWEST_NS
+from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase, result_rows
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.types import HOUR, MINUTE, SECOND, Cid, JobId
+from sim.world import World
+from tests.scheduler.jobs.test_replicator import ring, status
+
+INPUT = bytes(range(256)) * (PUSHED_BYTES_MAX // 128)
+"""The input of the test job, which is too large to be pushed."""
+
+CID = cid_of(INPUT)
+"""Content id of that input."""
+
+YEARS_NS = 20 * 365 * 24 * HOUR
+"""The error of a clock that is badly wrong."""
+
+
+def submit(world: World, on: str, sink: str = "a", id: str = "", **changes: object) -> JobId:
+    """Submit at "a" a job of one shard and without retries, which must run on the node `on`."""
+    placement = PlacementSpec(nodes=(world.host(on).id,))
+    spec = JobSpec("job", "onnx", (ShardSpec(CID),), world.host(sink).id, estimate_s=5.0)
+    options = {"placement": placement, "retries": 0, "deadline_s": 3600.0}
+    options |= {"limits": Limits(wall_s=10_000.0), **changes}
+    job = world.submit("a", msgspec.structs.replace(spec, **options), [INPUT], id)
+    world.run_while(lambda: world.job(job) is None, world.now + SECOND)
+    return job
+
+
+def reboot(world: World) -> None:
+    world.kill("a")
+    world.restart("a")
+    world.run_for(SECOND)
+
+
+def view(world: World, job: JobId) -> JobView:
+    found = world.node("a").scheduler.latest_attempt(job)
+    assert found is not None
+    return found
+
+
+def damage(world: World, name: str, cid: Cid, *, is_found: bool = False) -> None:
+    """Flip a bit of a stored blob. With `is_found`, the node reads the blob at once."""
+    world.injector.damage(world.host(name), cid)
+    if is_found:
+        assert not world.host(name).blobs.verify(cid)
+
+
+def run_until_finished(world: World, job: JobId) -> Cid:
+    world.run_while(lambda: view(world, job).rows[0].output is None, world.now + MINUTE)
+    output = view(world, job).rows[0].output
+    assert output is not None
+    return output
+
+
+def assert_completed_at_no_cost(world: World, job: JobId) -> None:
+    world.run_for(3 * MINUTE)
+    assert (view(world, job).row.status, view(world, job).rows[0].failures) == ("completed", 0)
+    assert not any(world.node(name).blobs.pins.lost for name in world.hosts)
+    world.settle()
+    world.check_liveness()
+
+
+# --- damage ---------------------------------------------------------------------------------------
+
+
+def test_a_damaged_input_on_a_worker_is_fetched_again() -> None:
+    world = ring("ab")
+    world.store("b", INPUT)
+    damage(world, "b", CID)
+    job = submit(world, "b")
+    assert_completed_at_no_cost(world, job)
+    assert world.node("b").blobs.pins.damaged_count == 1
+
+
+def test_a_queued_shard_does_not_start_on_a_damaged_input() -> None:
+    world = ring("ab")
+    world.submit(
+        "a",
+        JobSpec(
+            "first",
+            "onnx",
+            (ShardSpec(),),
+            estimate_s=20.0,
+            placement=PlacementSpec(nodes=(world.host("b").id,)),
+        ),
+    )
+    world.run_for(SECOND)
+    job = submit(world, "b")
+    world.run_for(3 * SECOND)
+    damage(world, "b", CID, is_found=True)
+    assert_completed_at_no_cost(world, job)
+
+
+def test_a_damaged_input_on_the_coordinator_comes_from_a_guardian() -> None:
+    world = ring("abc")
+    world.submit(
+        "a",
+        JobSpec(
+            "first",
+            "onnx",
+            (ShardSpec(),),
+            estimate_s=20.0,
+            placement=PlacementSpec(nodes=(world.host("a").id,)),
+        ),
+    )
+    world.run_for(SECOND)
+    job = submit(world, "a")
+    world.run_for(5 * SECOND)
+    damage(world, "a", CID)
+    assert_completed_at_no_cost(world, job)
+    assert world.node("a").blobs.pins.damaged_count == 1
+
+
+@pytest.mark.parametrize("worker", ["a", "b"])
+def test_a_sole_damaged_input_fails_the_job_once_and_is_named(worker: str) -> None:
+    world = ring("ab")
+    job = submit(world, worker, retries=2)
+    damage(world, "a", CID)
+    world.run_for(MINUTE)
+    ended = view(world, job)
+    assert (ended.row.status, ended.row.code, ended.rows[0].failures) == (
+        "failed",
+        "blob-damaged",
+        1,
+    )
+    assert ended.rows[0].message.startswith(f"the input of shard 0 ({CID}) is damaged on a")
+    assert not world.node("a").blobs.pins.lost
+
+
+def test_a_damaged_output_is_computed_again() -> None:
+    world = ring("ab")
+    job = submit(world, "b")
+    world.host("a").blobs.full = True
+    damage(world, "b", run_until_finished(world, job))
+    world.host("a").blobs.full = False
+    assert_completed_at_no_cost(world, job)
+    assert view(world, job).rows[0].epoch == 2
+
+
+def test_a_disk_that_damages_every_copy_ends_the_job() -> None:
+    world = ring("ab")
+    job = submit(world, "b")
+    store = world.host("b").blobs
+    while status(world, job) is JobStatus.RUNNING:
+        assert view(world, job).rows[0].epoch < 10
+        world.run_while(lambda: store.size(CID) is None, world.now + 10 * SECOND)
+        if store.size(CID) is not None and CID not in store.flipped:
+            damage(world, "b", CID)
+        world.run_for(SECOND // 1000)
+    assert view(world, job).row.code == "blob-damaged"
+    assert "check that node's disk" in view(world, job).rows[0].message
+
+
+def test_a_damaged_result_is_fetched_again_from_the_node_that_made_it() -> None:
+    world = ring("ab")
+    world.host("b").blobs.keeps_released = True
+    job = submit(world, "b")
+    output = run_until_finished(world, job)
+    world.run_for(10 * SECOND)
+    damage(world, "a", output, is_found=True)
+    world.run_for(10 * SECOND)
+    assert world.node("a").blobs.pins.counts[output] == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_retry_makes_a_damaged_result_of_a_completed_job_again(restarts: bool) -> None:
+    world = ring("ab")
+    job = submit(world, "b")
+    output = run_until_finished(world, job)
+    world.run_for(10 * SECOND)
+    damage(world, "a", output, is_found=True)
+    world.run_for(10 * SECOND)
+    if restarts:
+        reboot(world)
+        world.run_for(10 * SECOND)
+    sink = world.node("a").scheduler.sink
+    assert sink.damaged_shards(job) == [0]
+    world.store("a", INPUT)
+    world.inject(world.host("a"), JobRetried(job))
+    world.run_for(MINUTE)
+    assert (view(world, job).job, view(world, job).row.status) == (f"{job}~2", "completed")
+    assert (sink.damaged_shards(job), world.node("a").blobs.pins.counts) == ([], {output: 1})
+
+
+# --- full stores ----------------------------------------------------------------------------------
+
+
+def test_a_shard_waits_for_a_full_worker() -> None:
+    world = ring("ab")
+    world.host("b").blobs.full = True
+    job = submit(world, "b")
+    world.run_for(4 * MINUTE)
+    led = world.node("a").scheduler.coordinator.store.running[job]
+    assert led.lack_of_room == (world.host("b").id, "store-full")
+    assert led.shards[0].epoch <= 8
+    world.host("b").blobs.full = False
+    assert_completed_at_no_cost(world, job)
+
+
+def test_a_result_waits_on_its_holder_for_a_full_sink() -> None:
+    world = ring("abc")
+    world.host("c").blobs.full = True
+    job = submit(world, "b", "c", guardians=1)
+    world.run_for(4 * MINUTE)
+    led = world.node("a").scheduler.coordinator.store.running[job]
+    assert (led.lack_of_room, led.shards[0].phase) == ((led.sink, "store-full"), Phase.FINISHED)
+    world.host("c").blobs.full = False
+    assert_completed_at_no_cost(world, job)
+    assert view(world, job).rows[0].epoch == 1
+
+
+# --- removal --------------------------------------------------------------------------------------
+
+
+def traces_of(world: World, job: JobId) -> list[str]:
+    return [key for host in world.hosts.values() for key in host.rows if job in key]
+
+
+def test_a_removal_frees_the_guardians_and_the_sink() -> None:
+    world = ring()
+    job = submit(world, "b", "d")
+    world.run_for(MINUTE)
+    assert len(world.node("a").scheduler.replicator.members_of(job)) == 3
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(5 * SECOND)
+    assert traces_of(world, job) == []
+    assert not any(world.node(name).blobs.pins.counts for name in world.hosts)
+
+
+def test_a_removal_reaches_a_sink_that_returns_after_its_sender_has_restarted() -> None:
+    world = ring("ab")
+    job = submit(world, "a", "b")
+    world.run_for(MINUTE)
+    world.kill("b")
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(MINUTE)
+    reboot(world)
+    assert any(key.startswith(REMOVAL_ROW) for key in world.host("a").rows)
+    world.start("b")
+    world.run_for(5 * MINUTE)
+    assert traces_of(world, job) == []
+
+
+def test_a_running_job_is_not_removed() -> None:
+    world = ring("ab")
+    job = submit(world, "b")
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    assert_completed_at_no_cost(world, job)
+
+
+def test_a_sink_removes_only_its_results() -> None:
+    world = ring("ab")
+    job = submit(world, "a", "b")
+    world.run_for(MINUTE)
+    world.inject(world.host("b"), JobForgotten(job, everywhere=True))
+    world.run_for(MINUTE)
+    assert (world.node("b").scheduler.sink.rows, status(world, job)) == ({}, "completed")
+
+
+# --- retention ------------------------------------------------------------------------------------
+
+
+def restart_with(world: World, retention: Retention) -> None:
+    world.host("a").config = replace(world.host("a").config, result_retention=retention)
+    reboot(world)
+
+
+def with_results(world: World) -> list[JobId]:
+    return list(world.node("a").scheduler.sink.by_job)
+
+
+def run_job(world: World, number: int) -> JobId:
+    job = submit(world, "a", shards=(ShardSpec(command=(str(number),)),))
+    world.run_for(MINUTE)
+    return job
+
+
+def test_results_are_deleted_at_their_age_and_the_reason_survives_a_restart() -> None:
+    world = ring("a")
+    restart_with(world, Retention(age_ns=HOUR))
+    job = run_job(world, 0)
+    world.run_for(58 * MINUTE)
+    assert with_results(world) == [job]
+    world.run_for(2 * MINUTE)
+    reboot(world)
+    assert (with_results(world), world.node("a").scheduler.retention.reason(job)) == ([], "age")
+
+
+def test_the_oldest_results_make_room_and_the_newest_can_still_be_fetched() -> None:
+    world = ring("a")
+    restart_with(world, Retention(size_bytes=1))
+    jobs = [run_job(world, number) for number in range(3)]
+    assert with_results(world) == jobs[2:]
+    world.run_for(NEWEST_NS)
+    assert (with_results(world), world.node("a").scheduler.retention.reason(jobs[0])) == (
+        [],
+        "size",
+    )
+
+
+def test_the_results_of_a_running_job_are_kept() -> None:
+    world = ring("a")
+    restart_with(world, Retention(age_ns=MINUTE))
+    job = submit(world, "a", shards=(ShardSpec(command=("0",)), ShardSpec(weight=60.0)))
+    world.run_while(lambda: status(world, job) is JobStatus.RUNNING, world.now + HOUR)
+    assert len(world.node("a").scheduler.sink.results_of(job)) == 2
+
+
+def test_a_result_without_a_date_counts_from_the_first_start() -> None:
+    world = ring("a")
+    job = run_job(world, 0)
+    rows = world.host("a").rows
+    key = f"{RESULT_ROW}{job}/0"
+    rows[key] = msgspec.msgpack.encode(
+        msgspec.structs.replace(result_rows.decode(rows[key]), stored_at=None)
+    )
+    world.run_for(2 * HOUR)
+    for _ in range(2):
+        restart_with(world, Retention(age_ns=HOUR))
+        world.run_for(25 * MINUTE)
+        assert with_results(world) == [job]
+    world.run_for(11 * MINUTE)
+    assert with_results(world) == []
+
+
+# --- wrong clocks ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+@pytest.mark.parametrize("offset_ns", [YEARS_NS, -YEARS_NS])
+def test_a_wrong_clock_neither_fails_a_job_nor_deletes_a_result(
+    offset_ns: int, reboots: bool
+) -> None:
+    world = ring("a")
+    restart_with(world, Retention(age_ns=HOUR))
+    done = run_job(world, 0)
+    job = submit(world, "a", estimate_s=60.0)
+    stuck = submit(world, "a", estimate_s=5_000.0, deadline_s=1_800.0, priority=0)
+    world.run_for(10 * SECOND)
+    if reboots:
+        world.kill("a")
+    world.set_clock(world.host("a"), offset_ns)
+    world.start("a")
+    world.run_for(25 * MINUTE)
+    assert (with_results(world), status(world, stuck)) == ([done, job], "running")
+    world.run_for(HOUR)
+    assert (with_results(world), status(world, stuck)) == ([], "failed")
