@@ -18,6 +18,7 @@ import typer
 
 from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
+from meshd.cli.problems import describe_group
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
 from meshd.host.adapters.craft_files import read_craft
@@ -54,6 +55,19 @@ MILD_PROBLEMS = (
     "bookings-ending",
     "satellite-starved",
     "sky-behind",
+    "blob-damaged",
+    "certificate-expiring",
+    "clock-wrong",
+    "disk-filling",
+    "elements-old",
+    "file-lost",
+    "file-refused",
+    "file-unpublished",
+    "files-full",
+    "standing-full",
+    "standing-result-lost",
+    "store-filling",
+    "store-full",
 )
 """Codes of daemon problems that count as warnings. Any other problem fails the check."""
 
@@ -74,8 +88,9 @@ class Finding:
 def doctor(home: Home = None, json: Json = False) -> None:
     """Check the daemon, its files and this machine for problems.
 
-    Each problem is printed with advice on how to fix it. The command also works while the daemon is
-    stopped. The exit code is 1 if a check fails.
+    Each problem is printed with advice on how to fix it. The problems that other nodes have
+    reported are warnings. The command also works while the daemon is stopped. The exit code is 1 if
+    a check fails.
 
     Example: meshd doctor
     """
@@ -174,6 +189,14 @@ def _daemon(client: Client) -> Iterator[Finding]:
     yield _encryption(status)
     yield from _drains(status)
     yield from _models(client)
+    yield from _problems(status)
+    for group in status.get("node_problems", ()):  # Releases up to 0.4.0 know only their own.
+        first = group["first"]
+        yield Finding(first["code"], "warning", describe_group(group), first["advice"])
+
+
+def _problems(status: dict[str, Any]) -> Iterator[Finding]:
+    """Check a daemon's own problems, its clock, its elements and its stores."""
     problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
     for each in problems:
         mild = each["code"] in MILD_PROBLEMS
@@ -196,7 +219,8 @@ def _daemon(client: Client) -> Iterator[Finding]:
         yield Finding("custody", "ok", f"{held} packets wait for a contact or an acknowledgement")
     used = status["blob_bytes"]
     most = status["blob_bytes_max"]
-    if used > 0.9 * most:
+    # A later release reports what eviction cannot free. Its cache may well fill the store.
+    if used > 0.9 * most and "node_problems" not in status:
         found = f"{used / 1e6:.0f} of {most / 1e6:.0f} MB of blobs"
         yield Finding("blobs", "warning", found, "raise --blobs-max-mb, or finish jobs")
 

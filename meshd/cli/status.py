@@ -23,6 +23,7 @@ from meshd.cli.output import (
     print_records,
     print_result,
 )
+from meshd.cli.problems import describe_group, format_age
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
@@ -80,10 +81,17 @@ def status(home: Home = None, json: Json = False) -> None:
             *([("recording", _recording(recording))] if recording else []),
         ]
     )
+    _print_problems(answer)
+
+
+def _print_problems(answer: dict[str, Any]) -> None:
     for line in answer["warnings"]:
         print_warning(line)
     for problem in answer.get("problems", ()):  # Release 0.1.0 does not report problems.
         print_warning(f"{problem['message']}; {problem['advice']}")
+    for group in answer.get("node_problems", ()):  # Releases up to 0.4.0 know only their own.
+        first = group["first"]
+        print_warning(f"{first['code']}: {describe_group(group)}; {first['advice']}")
 
 
 def _sky(answer: dict[str, Any]) -> tuple[str, str]:
@@ -280,7 +288,8 @@ def nodes(home: Home = None, json: Json = False) -> None:
     """List all nodes of the mesh with their state and load.
 
     A node is marked as unencrypted if relays can read the payloads that it sends and receives.
-    It is marked as behind if it lacks a published version of the sky.
+    It is marked as behind if it lacks a published version of the sky. Its problems are listed with
+    the age of their report, and `meshd doctor` explains them.
 
     Example: meshd nodes
     """
@@ -293,6 +302,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
             + ("" if row.get("encrypts", True) else ", unencrypted")
             + (", behind" if row.get("behind") else "")
         ),
+        "PROBLEMS": _problem_codes,
         "SITE": lambda row: None if row["site"] in ("", row["name"]) else row["site"],
         "DELAY": lambda row: format_ms(row["delay_ms"]) if row["reachable"] else "no route",
         "BUSY": lambda row: (
@@ -312,6 +322,16 @@ def nodes(home: Home = None, json: Json = False) -> None:
     }
     empty = "no node is known yet, not even this one: the daemon has just started"
     print_records(rows, columns, empty, json=json, spare=("MEMORY",))
+
+
+def _problem_codes(row: dict[str, Any]) -> str | None:
+    """Return a node's PROBLEMS column: the codes, and the age of the oldest report among them."""
+    problems = row.get("problems")  # Releases up to 0.4.0 have none.
+    if not problems:
+        return None
+    codes = ",".join(each["code"] for each in problems)
+    age = format_age(max(each["age_s"] for each in problems))
+    return codes if row["me"] else f"{codes} ({age} ago)"
 
 
 def _power_reserve(row: dict[str, Any]) -> str:

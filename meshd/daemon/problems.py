@@ -1,28 +1,36 @@
 """Detection of a daemon's operational problems, each with advice for the operator.
 
 The problems are shown by `meshd status`, `meshd doctor` and `meshd connect`, and in the log.
+`report_problems` passes those that only the daemon can see to the node, which reports them.
 """
 
 from __future__ import annotations
 
 import shlex
+import shutil
 from collections.abc import Iterator
 
+import trio
+
+from meshd.core import ProblemsFound
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.daemon.sky_health import sky_problems
+from meshd.daemon.health import node_problems
+from meshd.daemon.sky_health import own_orbit_problems, sky_problems
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.lost_store import STORE
 from meshd.network.forwarding.handshake import DUPLICATE, Neighbour
 from meshd.network.forwarding.neighbours import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
+from meshd.node.health.health import CLOCK_WRONG, EXPIRED
+from meshd.node.health.own_problems import clipped
 from meshd.node.stored_rows import SET_ASIDE_ROW
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
 from protocols.link import Instance
-from protocols.types import SECOND
+from protocols.types import MINUTE, SECOND
 
 NEW_KEY = "stop the daemon in the copied home, and start it in a new home with only its config.toml"
 """Advice shown when two daemons run with the same key because a home was copied."""
@@ -32,8 +40,74 @@ SHOWN_MAX = 10
 """Maximum number of problems of one kind that are listed."""
 
 
+LOOK_S = 5.0
+"""Interval at which a daemon looks for problems that its node cannot see, in real seconds."""
+
+ORBIT_LOOK_NS = 10 * MINUTE
+"""Interval at which a daemon checks its own orbit while the contact plan stays the same."""
+
+LOW_DISK_BYTES = 1 << 30
+"""Free space below which a disk is reported as filling, or a fifth of a smaller disk."""
+
+
+_REPORTED_AS = {
+    "clock-error": (CLOCK_WRONG,),
+    "clock-mismatch": (CLOCK_WRONG,),
+    "files-skipped": ("files-full", "file-unpublished"),
+}
+"""The codes in the node's report for each problem that a status lists under another code."""
+
+_SOURCE = "daemon"
+"""The source under which a daemon passes problems to its node."""
+
+_ONLY_REPORTED = ("disk-filling", "elements-old")
+"""The codes of that source that a status takes from the node. It looks up all others anew."""
+
+
+async def report_problems(context: DaemonContext) -> None:
+    """Tell the node of each change in the problems that only the daemon can see."""
+    posted: tuple[tuple[str, str], ...] = ()
+    orbit: tuple[tuple[str, str], ...] = ()
+    looked_at = None
+    while True:
+        state = (context.node.router.plan_ids, context.clock.now() // ORBIT_LOOK_NS)
+        if state != looked_at:
+            orbit = own_orbit_problems(context)
+            looked_at = state
+        local = [*_unrestored(context), *_full_ports(context)]
+        local = [each for each in local if each.code not in _REPORTED_AS]
+        disk = _low_disk(context, was_low="disk-filling" in dict(posted))
+        found = (*((each.code, clipped(each.message)) for each in local), *disk, *orbit)
+        if found != posted:
+            context.driver.post(ProblemsFound(_SOURCE, found))
+            posted = found
+        await trio.sleep(LOOK_S)
+
+
+def _low_disk(context: DaemonContext, *, was_low: bool) -> list[tuple[str, str]]:
+    """Return the problem of a disk with little space. It ends at a quarter above the threshold."""
+    try:
+        total, _, free = shutil.disk_usage(context.home)
+    except OSError:
+        return []
+    if free >= min(LOW_DISK_BYTES, total // 5) * (1.25 if was_low else 1):
+        return []
+    free_mb = float(f"{free / 1e6:.1g}")
+    return [
+        ("disk-filling", f"about {free_mb:,g} MB of {total / 1e6:,.0f} MB are free on the disk")
+    ]
+
+
 def problems_at_start(context: DaemonContext) -> Iterator[Problem]:
-    """Yield the problems known at startup: lost listen addresses and unrestored state."""
+    """Yield the problems known at startup: unrestored state, and an invalid certificate."""
+    yield from _unrestored(context)
+    for each in node_problems(context, context.me):
+        if each.code in (EXPIRED, "certificate-not-yet"):
+            yield Problem(each.code, each.message, each.advice)
+
+
+def _unrestored(context: DaemonContext) -> Iterator[Problem]:
+    """Yield a problem for each listen address, file and row that a start has not restored."""
     yield from context.listeners.problems
     yield from context.restore_failures
     if keys := context.node.set_aside:
@@ -82,6 +156,17 @@ def _full_ports(context: DaemonContext) -> Iterator[Problem]:
 
 def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
     """Yield all current problems of a daemon, as listed by `meshd status` and `meshd doctor`."""
+    listed = list(_present_problems(context, events))
+    yield from listed
+    codes = {code for each in listed for code in (each.code, *_REPORTED_AS.get(each.code, ()))}
+    codes |= context.node.health.found_by(_SOURCE).difference(_ONLY_REPORTED)
+    for each in node_problems(context, context.me):
+        if each.code not in codes:
+            yield Problem(each.code, each.message, each.advice)
+
+
+def _present_problems(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
+    """Yield the problems that the daemon can look up at this moment."""
     yield from problems_at_start(context)
     if problem := store_problem(context):
         yield problem

@@ -8,9 +8,11 @@ from meshd.base.names import some_names
 from meshd.daemon.api.schema import Problem, SkyLag
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
+from meshd.node.health.orbit import orbit_problems
 from meshd.orbits.contacts.starvation import describe_starvation
 from meshd.orbits.sky.booked_passes import RUNNING_OUT_NS
 from meshd.orbits.sky.expiry import NOTICE_NS, Expiry, describe_expiries, expiries
+from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import format_time
 from protocols.types import MINUTE, Instant
 
@@ -85,7 +87,21 @@ def expiring_orbits(source: PlanSource, now: Instant) -> list[Expiry]:
     """Return the orbits that have run out, or soon will unless something more is published."""
     if source.sky.wiring is not None:  # Hypatia's elements describe ideal shells, which never age.
         return []
+    return expiries(now, *_skies_ahead(source, now))
+
+
+def own_orbit_problems(context: DaemonContext) -> tuple[tuple[str, str], ...]:
+    """Return the code and description of a problem with the orbit of this daemon's satellite."""
+    source = context.plan_source
+    if source is None or not context.site:
+        return ()
+    now = context.clock.now()
+    sky, later = _skies_ahead(source, now)
+    return orbit_problems(sky, context.site, now, later)
+
+
+def _skies_ahead(source: PlanSource, now: Instant) -> tuple[Sky, Iterator[tuple[Instant, Sky]]]:
+    """Return the sky in effect, and the sky from each change that is due within `NOTICE_NS`."""
     horizon = now + NOTICE_NS
     pending = sorted(at for at in source.updates.instants if now < at < horizon)
-    later = ((at, source.over(at, horizon).sky) for at in pending)
-    return expiries(now, source.over(now, horizon).sky, later)
+    return source.over(now, horizon).sky, ((at, source.over(at, horizon).sky) for at in pending)

@@ -21,6 +21,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
+from meshd.daemon.health import GROUPS_MAX, rarest_problems
 from meshd.daemon.pass_log import PassLog
 from meshd.daemon.sky_health import expiring_orbits
 from meshd.host.adapters.libp2p.links import Libp2pLinks
@@ -31,6 +32,9 @@ from protocols.types import SECOND, NodeId
 
 SATELLITES_NAMED_MAX = 20
 """Maximum number of satellites that have a series of their own, to bound a scrape's size."""
+
+PROBLEMS_NAMED_MAX = 1_000
+"""Maximum number of problems of nodes that have a series of their own."""
 
 
 class MetricsCollector(Collector):
@@ -64,6 +68,8 @@ class MetricsCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         yield from self._node()
         yield from self._sky()
+        yield from self._problems()
+        yield from self._storage()
         yield from self._links()
         yield from self._full_links()
         yield self._pass_counts()
@@ -227,10 +233,57 @@ class MetricsCollector(Collector):
             "port",
             unread,
         )
-        yield _gauge("meshd_blob_bytes", "Bytes used in the blob store.", context.blobs.bytes_used)
+
+    def _storage(self) -> Iterator[Metric]:
+        blobs = self._context.blobs
+        pins = self._context.node.blobs.pins
+        yield _gauge("meshd_blob_bytes", "Bytes used in the blob store.", blobs.bytes_used)
         yield _gauge(
-            "meshd_blob_bytes_max", "Capacity of the blob store in bytes.", context.blobs.bytes_max
+            "meshd_blob_bytes_max", "Capacity of the blob store in bytes.", blobs.bytes_max
         )
+        yield _gauge(
+            "meshd_blob_bytes_pinned",
+            "Bytes in the blob store that are in use, so that eviction cannot free them.",
+            pins.size_bytes,
+        )
+        yield _counter(
+            "meshd_blobs_damaged", "Stored blobs that were found damaged.", pins.damaged_count
+        )
+        yield _gauge(
+            "meshd_blobs_lost",
+            "Damaged blobs that are still needed and have not been repaired.",
+            len(pins.lost),
+        )
+
+    def _problems(self) -> Iterator[Metric]:
+        health = self._context.node.health
+        view = health.view(self._context.clock.now())
+        counts = Counter(each.code for known in view.values() for each in known)
+        yield _labelled(
+            "meshd_nodes_with_problem",
+            "Nodes that have each kind of problem by their latest reports, including this one.",
+            "code",
+            dict(counts.most_common(GROUPS_MAX)),
+        )
+        occurrences = GaugeMetricFamily(
+            "meshd_node_problem",
+            "A node's problem: 1 for a lasting one, or how often a one-off event has occurred. "
+            "At most 1,000 are listed, those of the rarest kinds first.",
+            labels=("node", "code"),
+        )
+        ages = GaugeMetricFamily(
+            "meshd_node_problem_age_seconds",
+            "Age of the latest report of each problem in `meshd_node_problem`.",
+            labels=("node", "code"),
+        )
+        names = Counter(map(health.name_of, view))
+        for node, each in rarest_problems(self._context, view, PROBLEMS_NAMED_MAX):
+            name = health.name_of(node)
+            labels = (name if names[name] == 1 else f"{name} {node}", each.code)
+            occurrences.add_metric(labels, each.count or 1)
+            ages.add_metric(labels, each.age_s)
+        yield occurrences
+        yield ages
 
     def _work(self) -> Iterator[Metric]:
         scheduler = self._context.node.scheduler

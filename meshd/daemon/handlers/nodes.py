@@ -26,6 +26,7 @@ from meshd.daemon.api.schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
+from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import runnable_kinds, sandbox_status
 from meshd.daemon.security import trust_status
@@ -82,16 +83,15 @@ class NodesApi:
         context = self._context
         node = self._node
         config = context.config
-        clock = context.clock
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
         return DaemonStatus(
             **asdict(self.identity()),
             mission_time=format_time(now),
-            speed=clock.speed,
+            speed=context.clock.speed,
             clock_ahead_s=round(median(ahead_ns) / SECOND, 3) if ahead_ns else None,
-            uptime_s=round((now - context.started_at) / SECOND / clock.speed, 3),
+            uptime_s=round((now - context.started_at) / SECOND / context.clock.speed, 3),
             peers=len(ahead_ns),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
@@ -126,6 +126,7 @@ class NodesApi:
             power=own_supply(node, now),
             nodes_behind=nodes_behind(context),
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
+            node_problems=problem_groups(context),
         )
 
     def _unencrypted_nodes(self) -> list[str]:
@@ -257,16 +258,15 @@ class NodesApi:
     # --- nodes ----------------------------------------------------------------------------------
 
     def nodes(self) -> list[KnownNode]:
-        """List every known node by name, with its state, latest load and one-way delay
-        from here.
-        """
+        """List every known node by name, with its state, load, problems and delay from here."""
         context = self._context
         node = self._node
-        now = self._context.clock.now()
+        now = context.clock.now()
         beacons = node.scheduler.loads.view(now)
         delays = node.router.peek_delays_from(context.me, now)
         drained = drained_nodes(context)
         behind = {each.node for each in node.sky.behind(now)}
+        problems = problems_by_node(context)
         rows = []
         for member, known in node.router.directory.members.items():
             presence = known.presence
@@ -298,6 +298,7 @@ class NodesApi:
                     behind=member in behind,
                     memory_mb=memory.size_mb or None,
                     memory_configured=memory.is_configured,
+                    problems=problems.get(member, []),
                 )
             )
         return sorted(rows, key=lambda row: (row.name, row.node))

@@ -16,6 +16,7 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.nodes import drained_nodes, queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
+from meshd.daemon.health import rarest_problems
 from meshd.daemon.work_log import WorkLog
 from meshd.queries.predictor import Pair, Predictor
 from meshd.queries.scene.schema import (
@@ -26,6 +27,7 @@ from meshd.queries.scene.schema import (
     SceneFrame,
     SceneLink,
     SceneNode,
+    SceneProblem,
     SceneRequest,
     SceneRoute,
     SceneState,
@@ -38,6 +40,9 @@ from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
 BARS_AT_ONCE = 10_000
 """Maximum number of shard runs (bars on the dashboard's timeline) in one scene update."""
+
+PROBLEMS_SHOWN = 200
+"""Maximum number of problems of nodes in one scene update."""
 
 ROUTES_SHOWN = 6
 """Maximum number of pairs of endpoints that the dashboard suggests for drawing routes."""
@@ -91,8 +96,24 @@ class SceneApi:
             has_more=has_more,
             faults=faults if context.light_delay == "held" else None,
         )
-        update = self._predictions.complete(update)
+        update = self._predictions.complete(self._with_problems(update, keys))
         return replace(update, sky=update.sky + self._pending_key(now)) if update.sky else update
+
+    def _with_problems(self, update: SceneUpdate, keys: dict[NodeId, str]) -> SceneUpdate:
+        health = self._node.health
+        view = health.view(self._context.clock.now())
+        problems = [
+            SceneProblem(
+                node=keys.get(node) or health.name_of(node),
+                code=each.code,
+                message=each.message,
+                advice=each.advice,
+                age_s=each.age_s,
+                witness=each.witness,
+            )
+            for node, each in rarest_problems(self._context, view, PROBLEMS_SHOWN)
+        ]
+        return replace(update, problems=problems, troubled=len(view))
 
     def _pending_key(self, now: Instant) -> str:
         """Return a fingerprint of the pending changes to the sky, which later frames show."""

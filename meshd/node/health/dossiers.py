@@ -1,4 +1,4 @@
-"""What a node knows of other nodes' problems, from their reports and from its own observations."""
+"""The problems of other nodes, as known from their reports and from this node's observations."""
 
 from __future__ import annotations
 

@@ -147,6 +147,10 @@ class Health:
         """Return a node's name, even after its presence has gone, or else its id."""
         return self._listed_name(node) or self._others.name(node) or node
 
+    def found_by(self, source: str) -> set[str]:
+        """Return the codes in the latest `ProblemsFound` of a source."""
+        return self._own.found_by(source)
+
     def sequence_shown(self, node: NodeId) -> int:
         """Return the sequence number of another node's report that is kept here, or 0."""
         return self._others.sequence(node)

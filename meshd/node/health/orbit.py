@@ -22,7 +22,8 @@ def orbit_problems(
     Args:
         later: The instant of each pending change, in order, with the constellation from then on.
     """
-    if sky.wiring is not None:  # Hypatia's elements describe ideal shells, which never age.
+    # Ideal shells never age, whether they are Walker shells or described by Hypatia's elements.
+    if sky.wiring is not None or not (sky.elements or sky.segments):
         return ()
     changes = list(later)
     own = [each for each in expiries(now, sky, changes) if each.name == site]

@@ -41,7 +41,7 @@ class Incident(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ProblemsRow(msgspec.Struct, frozen=True, array_like=True):
-    """What a node remembers of its own problems over a restart. Times are on the steady clock."""
+    """The state of a node's own problems that survives a restart. Times are on the steady clock."""
 
     since: dict[Code, Instant] = {}
     """The beginning of each lasting condition."""
@@ -73,6 +73,10 @@ class OwnProblems:
     def has(self, code: str) -> bool:
         """Return whether a lasting condition with this code holds."""
         return code in self._since
+
+    def found_by(self, source: str) -> set[str]:
+        """Return the codes of the conditions that a source has last found."""
+        return set(self._found.get(source, ()))
 
     def may_be_shown_for_ns(self, now: Instant) -> int:
         """Return how much longer another node may show a problem that this one has reported."""

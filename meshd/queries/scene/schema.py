@@ -217,6 +217,23 @@ class SceneZone(msgspec.Struct):
     """Number of shards running on them."""
 
 
+class SceneProblem(msgspec.Struct):
+    """A problem of a node, as that node has reported it or another has observed it."""
+
+    node: str
+    """Key of the node that has the problem."""
+    code: str
+    """Stable code that identifies the kind of problem."""
+    message: str
+    """Human-readable description of the problem. It may be another node's text."""
+    advice: str
+    """Suggested fix."""
+    age_s: float
+    """Mission time that has passed since the latest report or observation."""
+    witness: str | None
+    """Name of the node that observed the problem; null if the affected node reported it."""
+
+
 class SceneState(msgspec.Struct):
     """The state of nodes and links at one point in time. A daemon lists all of them; a simulation
     run lists only those that changed since the previous state.
@@ -321,6 +338,10 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """The zones of a lattice whose load is known at least in part. The others are left out."""
     zones_total: int = 0
     """Number of zones in the lattice whose satellites may run jobs; 0 without a lattice."""
+    problems: list[SceneProblem] = []
+    """Up to 200 problems of nodes, those of the rarest kinds first."""
+    troubled: int = 0
+    """Number of nodes that are known to have a problem."""
 
 
 class RouteSpan(msgspec.Struct, omit_defaults=True):

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema.base import Request
+from meshd.daemon.api.schema.health import ProblemGroup
 
 
 class DaemonIdentity(msgspec.Struct):
@@ -300,6 +301,8 @@ class DaemonStatus(DaemonIdentity):
     """The nodes that are behind with the sky, including this one while it fetches a version."""
     versions_awaited: list[int]
     """Numbers of the versions of the sky that this node knows of, but has yet to fetch."""
+    node_problems: list[ProblemGroup]
+    """The problems of other nodes, with one group for each kind, the most common first."""
 
 
 class DrainAnswer(msgspec.Struct):

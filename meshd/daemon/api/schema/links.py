@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from meshd.daemon.api.schema.base import MemberState, Request
+from meshd.daemon.api.schema.health import NodeProblem
 
 
 class LinkStatus(msgspec.Struct):
@@ -132,6 +133,8 @@ class KnownNode(msgspec.Struct):
     """Memory that shards may reserve on the node, in mebibytes; null if its release has no size."""
     memory_configured: bool = False
     """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
+    problems: list[NodeProblem] = []
+    """The node's problems, as of its latest report."""
 
 
 class ConnectRequest(Request, frozen=True):

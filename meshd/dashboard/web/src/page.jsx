@@ -97,6 +97,7 @@ function factsOf(snapshot) {
   return [
     mesh.scene.title,
     ...(snapshot.frame.shells ? latticeFactsOf : planFactsOf)(snapshot),
+    mesh.scene.troubled && `${whole(mesh.scene.troubled)} with problems`,
     isLive() && !session.mayAct && "read only",
   ]
     .filter(Boolean)

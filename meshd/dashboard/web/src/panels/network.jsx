@@ -7,6 +7,7 @@ import { reasonsOf, rttAt } from "../routes.js";
 import { goTo, select, view } from "../view.js";
 import { Action, Fault, Go, List, Row } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
+import { Problems } from "./problems.jsx";
 
 const LIGHT_KM_MS = 299.792458;
 const BASIS = {
@@ -309,6 +310,7 @@ export function NodePanel({ snapshot }) {
       <>
         <h2>{key}</h2>
         <p class="sub">No such node or site is known here.</p>
+        <Problems node={key} />
       </>
     );
   const node = snapshot.nodes.get(key);
@@ -332,6 +334,7 @@ export function NodePanel({ snapshot }) {
         {whereabouts(snapshot, key)}
         {!node && "; no daemon is known there"}
       </p>
+      <Problems node={key} />
       {me && key !== me && (
         <button class="action" onClick={() => select("route", [me, key])}>
           Route from {me}

@@ -7,6 +7,7 @@ import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
 import { slotsOf, stateOf } from "./network.jsx";
 import { Go, List, Row, useTask } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
+import { Problems } from "./problems.jsx";
 import { RegionsLink } from "./regions.jsx";
 import { Services } from "./services.jsx";
 
@@ -79,6 +80,7 @@ export function Overview({ snapshot }) {
           computes all other satellites from their orbits, and does not know whether they are alive.
         </p>
       )}
+      <Problems />
       <List
         title="Full links"
         items={snapshot.full}
