@@ -6,9 +6,10 @@ from meshd.core.blob_ledger import BlobLedger, LedgerEntry
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.steady_clock import SteadyClock
+from meshd.scheduler.jobs import setbacks
 from meshd.scheduler.standing import tasks
 from meshd.scheduler.standing.member import StandingMember
-from tests.mutants.registry import mutant
+from tests.mutants.registry import mutant, together_with
 
 
 @mutant("stored content is never verified", LedgerEntry, "range_to_verify", unattended=True)
@@ -41,6 +42,7 @@ def store_exceeds_its_limit(original):
     return lambda self, space, disk_shortage=0: ("", original(self, space, disk_shortage)[1])
 
 
+@together_with(setbacks, "FULL", ())
 @mutant("a file whose result finds no room gets an error", tasks, "NO_ROOM", unattended=True)
 def full_store_drops_result(original):
     return ()
