@@ -136,7 +136,8 @@ class Collection:
         if not uses:
             return []
         job.lacking.add(cid)
-        return [*self._repair(job, cid), *[BlobUnwanted(cid)] * uses]
+        # In the other order, these would cancel the fetch's reference instead of the old ones.
+        return [*[BlobUnwanted(cid)] * uses, *self._repair(job, cid)]
 
     def _repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
         """Fetch a blob again. A member keeps a collected result until it needs the space."""
