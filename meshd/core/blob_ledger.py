@@ -42,7 +42,7 @@ def _copy_bytes(size: int) -> int:
 
 
 @dataclass(slots=True)
-class LedgerEntry:
+class BlobEntry:
     """A store's record of one complete blob."""
 
     size: int
@@ -89,7 +89,7 @@ class BlobLedger:
         """Number of blobs that were deleted because they were damaged or had vanished."""
         self.repaired_count = 0
         """Number of damaged blobs that were restored from their second copy."""
-        self._entries: dict[Cid, LedgerEntry] = {}
+        self._entries: dict[Cid, BlobEntry] = {}
         self._partials: dict[Cid, int] = {}
         """The space reserved for each incomplete blob."""
         self._cached: OrderedDict[Cid, int] = OrderedDict()
@@ -102,7 +102,7 @@ class BlobLedger:
         self._evictable_bytes = 0
 
     @property
-    def entries(self) -> Mapping[Cid, LedgerEntry]:
+    def entries(self) -> Mapping[Cid, BlobEntry]:
         """All complete blobs. Reading this does not affect the order of eviction."""
         return self._entries
 
@@ -131,15 +131,15 @@ class BlobLedger:
 
     # --- complete blobs -------------------------------------------------------------------------
 
-    def add(self, cid: Cid, size: int, *, has_copy: bool = False) -> LedgerEntry:
+    def add(self, cid: Cid, size: int, *, has_copy: bool = False) -> BlobEntry:
         """Record a complete blob, which is pinned. It replaces any earlier entry."""
         self.remove(cid)
         self._lost.pop(cid, None)
-        entry = self._entries[cid] = LedgerEntry(size, has_copy)
+        entry = self._entries[cid] = BlobEntry(size, has_copy)
         self._count(entry, 1)
         return entry
 
-    def remove(self, cid: Cid) -> LedgerEntry | None:
+    def remove(self, cid: Cid) -> BlobEntry | None:
         """Forget a complete blob, and return its entry if it had one."""
         self._evictable_bytes -= self._cached.pop(cid, 0)
         entry = self._entries.pop(cid, None)
@@ -147,7 +147,7 @@ class BlobLedger:
             self._count(entry, -1)
         return entry
 
-    def touch(self, cid: Cid) -> LedgerEntry | None:
+    def touch(self, cid: Cid) -> BlobEntry | None:
         """Return a blob's entry if it has one, and make the blob the last to be evicted."""
         if cid in self._cached:
             self._cached.move_to_end(cid)
@@ -189,7 +189,7 @@ class BlobLedger:
         """Return whether a blob is missing because of recent damage."""
         return cid in self._lost
 
-    def _count(self, entry: LedgerEntry, sign: int) -> None:
+    def _count(self, entry: BlobEntry, sign: int) -> None:
         self._blobs_bytes += sign * self.space_for(entry.size, has_copy=entry.has_copy)
         self.copies_bytes += sign * entry.has_copy * _copy_bytes(entry.size)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.core.blob_ledger import BlobLedger, LedgerEntry
+from meshd.core.blob_ledger import BlobEntry, BlobLedger
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.steady_clock import SteadyClock
@@ -12,12 +12,12 @@ from meshd.scheduler.standing.member import StandingMember
 from tests.mutants.registry import mutant, together_with
 
 
-@mutant("stored content is never verified", LedgerEntry, "range_to_verify", unattended=True)
+@mutant("stored content is never verified", BlobEntry, "range_to_verify", unattended=True)
 def blobs_not_verified(original):
     return lambda self, offset, length: (0, 0)
 
 
-@mutant("only whole blobs are verified", LedgerEntry, "range_to_verify", unattended=True)
+@mutant("only whole blobs are verified", BlobEntry, "range_to_verify", unattended=True)
 def damaged_piece_sent(original):
     return lambda self, offset, length: (0, self.size if length == self.size else 0)
 

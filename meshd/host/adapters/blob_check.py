@@ -13,7 +13,7 @@ from array import array
 from collections.abc import Iterator
 from pathlib import Path
 
-from meshd.core.blob_ledger import SEGMENT_BYTES, LedgerEntry
+from meshd.core.blob_ledger import SEGMENT_BYTES, BlobEntry
 from protocols.cid import Hasher
 from protocols.types import Cid
 
@@ -48,13 +48,13 @@ class SegmentHasher(Hasher):
 
 
 def read_checked(
-    path: Path, cid: Cid, entry: LedgerEntry, checked: tuple[int, int], wanted: tuple[int, int]
+    path: Path, cid: Cid, entry: BlobEntry, checked: tuple[int, int], wanted: tuple[int, int]
 ) -> bytes | None:
     """Verify a range of a blob's file, and return a part of it, or None if it is damaged.
 
     Args:
         entry: The blob's entry, which gets its checksums if it has none.
-        checked: The byte range to verify, from `LedgerEntry.range_to_verify`.
+        checked: The byte range to verify, from `BlobEntry.range_to_verify`.
         wanted: The byte range to return, which lies within `checked`.
 
     Raises:

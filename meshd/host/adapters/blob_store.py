@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobLedger, LedgerEntry
+from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLedger
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
@@ -103,7 +103,7 @@ class BlobStore:
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
         """Return up to `length` verified bytes of a blob.
 
-        This may hash the whole blob (see `LedgerEntry.range_to_verify`). The result is None if the
+        This may hash the whole blob (see `BlobEntry.range_to_verify`). The result is None if the
         blob is missing or damaged, or if `offset` is invalid.
         """
         while (entry := self._find(cid)) is not None and 0 <= offset <= entry.size and length >= 0:
@@ -480,7 +480,7 @@ class BlobStore:
     # --- verification ---------------------------------------------------------------------------
 
     def _read_file(
-        self, cid: Cid, entry: LedgerEntry, checked: tuple[int, int], wanted: tuple[int, int]
+        self, cid: Cid, entry: BlobEntry, checked: tuple[int, int], wanted: tuple[int, int]
     ) -> bytes | None:
         try:
             return read_checked(self._path(cid), cid, entry, checked, wanted)
@@ -488,7 +488,7 @@ class BlobStore:
             (self.folder / PARTIAL_FOLDER).stat()  # If this is gone too, the disk is not mounted.
             return None
 
-    def _repair(self, cid: Cid, entry: LedgerEntry) -> bytes | None:
+    def _repair(self, cid: Cid, entry: BlobEntry) -> bytes | None:
         """Restore a small blob's file from its second copy, and return the content or None."""
         if not entry.has_copy:
             return None
@@ -616,7 +616,7 @@ class BlobStore:
     def _released_mark(self, cid: Cid) -> Path:
         return self.folder / (cid + _RELEASED)
 
-    def _find(self, cid: Cid) -> LedgerEntry | None:
+    def _find(self, cid: Cid) -> BlobEntry | None:
         with self._lock:
             self.open()
             return self.ledger.touch(cid)
