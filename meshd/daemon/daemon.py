@@ -46,6 +46,7 @@ from meshd.daemon.node_names import NodeNames
 from meshd.daemon.operations import OPERATIONS, DaemonApi
 from meshd.daemon.plan_horizon import follow_plan_demand
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
+from meshd.daemon.problems import report_problems
 from meshd.daemon.restart import Restarter
 from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
 from meshd.daemon.saved_files import RestoreFailures
@@ -463,6 +464,7 @@ class Daemon:
             async with trio.open_nursery() as watchers:
                 if self.shared.standalone:
                     watchers.start_soon(watch_clock, self.context)
+                    watchers.start_soon(report_problems, self.context)
                     watchers.start_soon(watch_addresses, self.context, self.links)
                 with self.shared.laboratory.joined(self.context.me, self.links):
                     task_status.started()
