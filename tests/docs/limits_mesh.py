@@ -176,6 +176,12 @@ LINKS = (
         "",
         "gossip-table-full",
     ),
+    Limit("problems in one health report", "protocols:PROBLEMS_MAX"),
+    Limit("other nodes whose problems a node keeps", "meshd.node.health:DOSSIERS_MAX"),
+    Limit(
+        "problems with a series in `meshd_node_problem`",
+        "meshd.daemon.handlers:PROBLEMS_NAMED_MAX",
+    ),
 )
 """The rows of the limits page for links and gossip."""
 

@@ -33,8 +33,10 @@ from protocols import certificate as certificates
 from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
+from protocols.codecs import HEALTH
 from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
+from protocols.health import HealthNotice
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
 from protocols.tag import mark_of, tag_of
@@ -60,6 +62,7 @@ CODECS = (
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
     *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE, protocols.STANDING),
     protocols.RENEWAL,
+    HEALTH,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -116,7 +119,7 @@ def kinds() -> dict[str, Any]:
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
-    alone = (protocols.Undelivered, Backlog, protocols.Parcel)
+    alone = (protocols.Undelivered, Backlog, protocols.Parcel, HealthNotice)
     in_unions = [kind for union in (protocols.LinkMessage, *messages) for kind in union.__args__]
     return {kind.__struct_config__.tag: kind for kind in (*in_unions, *alone)}
 
