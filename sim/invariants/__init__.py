@@ -14,6 +14,7 @@ from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.files import FileKeeping
 from sim.invariants.gaps import QuietGaps
+from sim.invariants.health import HealthReports
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
     CheckpointOwnership,
@@ -67,6 +68,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     DataKeeping,
     FileKeeping,
     ServiceContinuity,
+    HealthReports,
     StandingResults,
     StandingOutcomes,
     RevokedJobs,
