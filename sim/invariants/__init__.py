@@ -51,6 +51,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RecordMonotonicity,
     RecordAuthorization,
     CertificateRenewals,
+    HealthReports,
     DetectorAccuracy,
     OutagePlanning,
     QuietGaps,
