@@ -237,19 +237,7 @@ class Node:
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
-        health = self.router.local_health
-        scope = scope_of(self.router)
-        self.gossip = Gossip(
-            me,
-            rng,
-            signer,
-            verifier,
-            self.trust,
-            health,
-            scope,
-            self.router.clocks,
-            self.router.steady,
-        )
+        self.gossip = self._new_gossip(rng, signer, verifier)
         self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(
             me, self.router, self.blobs, config.store_bytes, config.file_retention
@@ -258,21 +246,7 @@ class Node:
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
         self.letters = Letters(me, self.router)
-        receipts = ReceiptSigner(
-            me, signer, verifier, self.blobs.pins.take_byte_hops, self.router.blob_traffic.take
-        )
-        zones = self.roll_calls.directory if self.roll_calls else None
-        self.scheduler: Scheduler = Scheduler(
-            self.router,
-            config.work,
-            self.trust,
-            receipts,
-            rng,
-            zones,
-            config.placement,
-            self.blobs,
-            config.result_retention,
-        )
+        self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
         self._machines = self._all_machines()
         self._earliest: Instant | None = None
@@ -280,6 +254,26 @@ class Node:
         self._day_ends_at: Instant = 0
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _new_gossip(self, rng: Random, signer: Signer, verifier: Verifier) -> Gossip:
+        router = self.router
+        observed = (router.local_health, scope_of(router), router.clocks, router.steady)
+        return Gossip(self.config.node, rng, signer, verifier, self.trust, *observed)
+
+    def _new_scheduler(self, rng: Random, signer: Signer, verifier: Verifier) -> Scheduler:
+        config = self.config
+        costs = (self.blobs.pins.take_byte_hops, self.router.blob_traffic.take)
+        return Scheduler(
+            self.router,
+            config.work,
+            self.trust,
+            ReceiptSigner(config.node, signer, verifier, *costs),
+            rng,
+            self.roll_calls.directory if self.roll_calls else None,
+            config.placement,
+            self.blobs,
+            config.result_retention,
+        )
 
     def _add_users_of_jobs(self, me: NodeId) -> None:
         """Create the machines that build on the scheduler."""

@@ -123,7 +123,11 @@ class NodeMesh:
         self._job_client = JobClient(world)
         self.file_client = FileClient(world)
         self._operator = MeshOperator(world)
-        self._table: dict[type, Callable[[Any], str | None]] = {
+        self._table = self._action_table()
+
+    def _action_table(self) -> dict[type, Callable[[Any], str | None]]:
+        """Return the function that performs each kind of action."""
+        return {
             Send: self._send,
             Ping: self._send,
             Post: self._post,

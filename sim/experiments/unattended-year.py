@@ -44,11 +44,20 @@ DAY_S = 86_400
 STRIPS = 10
 """Number of times a day that each camera takes a strip of pictures."""
 
-BUSY, SECOND, THIRD = "sat-0-1", "sat-0-2", "sat-0-3"
-"""The satellites. The simulated operator owns those that are named `sat-0-*`."""
+BUSY = "sat-0-1"
+"""The satellite that takes most pictures. The simulated operator owns all that are `sat-0-*`."""
 
-NORTH, SOUTH = "Weilheim", "Awarua"
-"""The stations, which have no link to each other."""
+SECOND = "sat-0-2"
+"""A satellite that takes few pictures, and often reboots."""
+
+THIRD = "sat-0-3"
+"""Another satellite that takes few pictures."""
+
+NORTH = "Weilheim"
+"""The station of the busy satellite."""
+
+SOUTH = "Awarua"
+"""The station of the other satellites, which has no link to the northern one."""
 
 ORIGINS = {BUSY: NORTH, SECOND: SOUTH, THIRD: SOUTH}
 """The station that collects the results of each satellite."""

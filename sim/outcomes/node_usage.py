@@ -22,7 +22,7 @@ _GIVEN = (ContactPlan, Sky, NodeConfig, Enum, type)
 
 
 class NodeUsage(msgspec.Struct, frozen=True):
-    """What one node keeps at an instant, on its disk and in its memory."""
+    """The sizes of all that one node keeps at an instant, on its disk and in its memory."""
 
     rows: dict[str, int]
     """Number of database rows of each kind, by the part of their keys before the first slash."""
@@ -62,8 +62,9 @@ def tables_of(node: Node) -> dict[str, int]:
     waiting = deque(_attributes(node))
     while waiting:
         path, value = waiting.popleft()
+        kind: type = type(value)
         is_collection = isinstance(value, _COLLECTIONS) and not hasattr(value, "_fields")
-        if not (is_collection or _is_own(type(value))) or id(value) in seen:
+        if not (is_collection or _is_own(kind)) or id(value) in seen:
             continue
         seen.add(id(value))
         if not is_collection:
@@ -83,7 +84,8 @@ def _is_own(kind: type) -> bool:
 
 
 def _attributes(value: object) -> Iterator[tuple[str, object]]:
-    for name in (*_declared(type(value)), *getattr(value, "__dict__", ())):
+    kind: type = type(value)
+    for name in (*_declared(kind), *getattr(value, "__dict__", ())):
         yield name, getattr(value, name, None)
 
 

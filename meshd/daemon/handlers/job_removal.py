@@ -44,7 +44,7 @@ class JobRemovalApi:
         scheduler = self._scheduler
         now = self._context.clock.now()
         jobs = set()
-        for name in {*scheduler.names(), *scheduler.sink.by_job}:
+        for name in sorted({*scheduler.names(), *scheduler.sink.by_job}):
             view = scheduler.find(name)
             jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
         ended = (job for job in sorted(jobs) if scheduler.sink.has_ended(job, now))

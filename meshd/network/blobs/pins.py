@@ -30,7 +30,7 @@ REPAIR_AGAIN_NS = HOUR
 
 @dataclass(slots=True)
 class _Provenance:
-    """What is known about where a stored or damaged blob came from."""
+    """The known origin of a stored or damaged blob."""
 
     source: NodeId | None = None
     """The node from which the blob was last fetched."""
@@ -69,7 +69,7 @@ class PinSet:
         self.damaged_count = 0
         self.damaged_at: Instant | None = None
 
-    def __contains__(self, cid: Cid) -> bool:
+    def __contains__(self, cid: object) -> bool:
         return cid in self._pins
 
     @property

@@ -231,7 +231,7 @@ class FlipBit(NodeAction, frozen=True, kw_only=True, tag="flip-bit"):
     blob: BlobKind = "any"
     """A published file, the program of a job, a result of a job, or any stored blob."""
     name: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
-    """With `blob = "file"`, a name or a pattern of the published files to choose from."""
+    """A name or a pattern of the published files to choose from, if `blob` is "file"."""
 
 
 class Backup(NodeAction, frozen=True, kw_only=True, tag="backup"):
