@@ -61,6 +61,7 @@ class FileClient:
             if not versions or (isinstance(action, Standing) and action.replace):
                 versions.append(msgpack.decode(event.spec, type=JobSpec))
         world.inject(host, event)
+        world.run_until(world.now)  # A crash at this instant must not undo what was acknowledged.
         return action.name
 
     def _refuse(self, host: Host, action: Publish | Standing, code: str) -> str:
