@@ -278,7 +278,11 @@ def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonCo
         node=driver.node,
         driver=driver,
         names=NodeNames(host.id, driver.node.router),
-        blobs=SimpleNamespace(has=lambda cid: host.blobs.size(cid) is not None, using=using),
+        blobs=SimpleNamespace(
+            has=lambda cid: host.blobs.size(cid) is not None,
+            using=using,
+            verify=lambda cid: host.blobs.verify(cid),
+        ),
         laboratory=laboratory,
         restore_failures=RestoreFailures(driver),
         lattice=None,

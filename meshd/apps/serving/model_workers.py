@@ -67,11 +67,17 @@ def release_blobs(context: DaemonContext, names: Iterable[Cid]) -> None:
 async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
     """Fetch blobs as `_fetch` does, and fetch those that prove to be damaged once more."""
 
-    def damaged() -> list[Cid]:
-        return [cid for cid in wanted if not context.blobs.verify(cid)]
+    def are_intact() -> bool:
+        verdicts = [context.blobs.verify(cid) for cid in wanted]  # Each damaged blob is deleted.
+        return all(verdicts)
+
+    async def is_damaged() -> bool:
+        if context.laboratory.open_model_worker is not None:  # A simulation has no threads.
+            return not are_intact()
+        return not await trio.to_thread.run_sync(are_intact)
 
     await _fetch(context, wanted, source)
-    if await trio.to_thread.run_sync(damaged):
+    if await is_damaged():
         release_blobs(context, wanted)
         try:
             await _fetch(context, wanted, source)
@@ -79,7 +85,7 @@ async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], sourc
             raise MeshError(
                 DAMAGED, f"a file of the model is damaged, and {error.message}"
             ) from error
-        if await trio.to_thread.run_sync(damaged):
+        if await is_damaged():
             raise MeshError(DAMAGED, "each copy of the model gets damaged; check this node's disk")
 
 
