@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,9 +14,13 @@ from meshd.core import Note
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.driver import Driver
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.workers.child.passing_errors import PASSING_ERRORS
 from protocols.errors import MALFORMED
 
 Saved = TypeVar("Saved")
+
+READ_DELAYS_S = (0.1, 1.0, 4.0)
+"""Delays before the retries of a read that has met a passing error at the start of a daemon."""
 
 
 @dataclass(frozen=True)
@@ -41,10 +46,21 @@ class SavedFile(Generic[Saved]):
     def restore(self, loss: str, advice: str) -> Saved | None:
         """Read the value, and report an unreadable file. `loss` says what follows from that."""
         try:
-            return self.read()
+            return self._read_patiently()
         except (OSError, *MALFORMED) as error:
             self.report(f"{self.path} cannot be read, so {loss}: {error}", advice)
             return None
+
+    def _read_patiently(self) -> Saved | None:
+        """Read the value, and try again after an error that says nothing about the file."""
+        for delay_s in READ_DELAYS_S:
+            try:
+                return self.read()
+            except OSError as error:
+                if error.errno not in PASSING_ERRORS:
+                    raise
+            time.sleep(delay_s)  # The daemon is still starting, so nothing waits for this.
+        return self.read()
 
     def report(self, message: str, advice: str, code: str = "unreadable-file") -> None:
         """Record that what is saved here has not come back."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import errno
 
-_PASSING = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO, errno.EINTR)
+PASSING_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO, errno.EINTR)
 """The error numbers that say nothing about a file or a program, so that a later run may succeed."""
 
 
 def raise_if_passing(error: BaseException | None) -> None:
     """Raise an error again if it is a passing one, which the worker reports as "store-failed"."""
-    if isinstance(error, OSError) and error.errno in _PASSING:
+    if isinstance(error, OSError) and error.errno in PASSING_ERRORS:
         raise error
