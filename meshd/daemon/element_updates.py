@@ -35,6 +35,7 @@ from meshd.orbits.sky.element_schedule import (
     Provenance,
     check_time,
     elements_of,
+    merge_horizon,
 )
 from meshd.orbits.sky.elements import Elements, RejectedEntry, check_elements
 from meshd.orbits.sky.sources import sky_from_documents
@@ -165,14 +166,15 @@ class ElementUpdater:
             InputError: If every set is rejected.
         """
         source = self._plan_source()
-        # Updates that are in effect get merged, which must not depend on a date that may be wrong.
-        now = self._context.node.router.steady.earliest(self._clock.now())
+        now = self._clock.now()
+        earliest = self._context.node.router.steady.earliest(now)
         async with self._update_lock:
             sky = await trio.to_thread.run_sync(source.filed_sky, update.at)
             before = ElementSchedule(sky, source.updates.updates)
+            horizon = merge_horizon((each.at for each in before.updates), earliest, now)
 
             def accept() -> tuple[ElementSchedule, tuple[RejectedEntry, ...]]:
-                return before.accept_published(update, now, by_name=by_name)
+                return before.accept_published(update, horizon, by_name=by_name)
 
             after, rejected = await trio.to_thread.run_sync(accept)
             try:

@@ -294,6 +294,18 @@ def epoch_error(e: Elements, at: Instant) -> str:
     return f"its epoch, {format_time(e.epoch)}, is more than a day after {format_time(at)}"
 
 
+def merge_horizon(instants: Iterable[Instant], earliest: Instant, now: Instant) -> Instant:
+    """Return the time up to which updates may be merged while the clock may be ahead.
+
+    That is `earliest`, unless it would leave no room for another pending update.
+
+    Args:
+        instants: The times at which the known updates take effect.
+        earliest: The time that has surely been reached when the clock shows `now`.
+    """
+    return min(now, max([earliest, *sorted(instants, reverse=True)[UPDATES_MAX - 1 :]]))
+
+
 def first_tick(now: Instant) -> Instant:
     """Return the earliest instant at which an update that is submitted at `now` can take effect."""
     return -(-(now + LEAD_NS) // TICK_NS) * TICK_NS

@@ -17,7 +17,7 @@ from meshd.orbits.sky.changes import (
     SkyChange,
     encode_changes,
 )
-from meshd.orbits.sky.element_schedule import LEAD_NS, UPDATES_MAX
+from meshd.orbits.sky.element_schedule import LEAD_NS, UPDATES_MAX, merge_horizon
 from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import BOOKINGS_KEPT_NS, SkyVersion
 from protocols.cid import cid_of
@@ -46,6 +46,7 @@ def publish_version(
     changes: Sequence[SkyChange],
     at: Instant,
     now: Instant,
+    earliest: Instant | None = None,
 ) -> Publication:
     """Add a version to an author's manifest, and compact the versions that are in effect.
 
@@ -55,6 +56,8 @@ def publish_version(
         held: The decoded versions of all authors. A listed version that is missing here stays.
         changes: The changes of the new version.
         at: The instant at which the new version takes effect.
+        earliest: The time that has surely been reached, if the clock may be ahead. Versions that
+            take effect after it are not compacted.
 
     Raises:
         InputError: "updates-full" if the author has too many versions, or "version-too-large".
@@ -65,7 +68,8 @@ def publish_version(
     numbers = [each.number for each in listed] + [each.number for each in held]
     issued_at = max([now, *(each.issued_at + 1 for each in listed)])
     new = SkyVersion(at, issued_at, author, max(numbers, default=0) + 1, tuple(changes))
-    decoded = {each.order: each for each in held if each.at <= now}
+    horizon = merge_horizon((each.at for each in listed), earliest or now, now)
+    decoded = {each.order: each for each in held if each.at <= horizon}
     listings = {(each.at, each.issued_at, author, each.number): each for each in listed}
     past = [decoded[order] for order in sorted(listings) if order in decoded]
     versions = [each for order, each in listings.items() if order not in decoded]

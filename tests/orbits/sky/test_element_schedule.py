@@ -16,6 +16,7 @@ from meshd.orbits.sky.element_schedule import (
     ElementSchedule,
     ElementUpdate,
     Provenance,
+    merge_horizon,
 )
 from meshd.orbits.sky.elements import make_catalog
 from meshd.orbits.sky.sky import sky_from_catalog
@@ -181,6 +182,15 @@ def test_pending_updates_are_bounded() -> None:
         full.accept(updates[-1], T0)
     assert refused.value.code == "updates-full"
     assert len(full.accept(updates[-1], tick(1))[0].updates) == UPDATES_MAX + 1
+
+
+def test_updates_are_not_refused_while_a_right_date_is_in_doubt() -> None:
+    schedule = ElementSchedule(SKY)
+    for n in range(1, UPDATES_MAX + 5):
+        horizon = merge_horizon((each.at for each in schedule.updates), T0, tick(n))
+        update = ElementUpdate(tick(n), (elements(1, T0 + n * SECOND),))
+        schedule, _ = schedule.accept_published(update, horizon)
+        assert len(schedule.pending(horizon)) == min(n, UPDATES_MAX)
 
 
 def test_a_constellation_of_shells_has_no_elements_to_update() -> None:

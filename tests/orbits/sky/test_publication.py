@@ -129,3 +129,13 @@ def test_pending_versions_are_limited_and_can_be_withdrawn_in_time():
         withdraw_version(listed, 1, T0 + 59 * MINUTE + 1)
     with pytest.raises(NotFound, match="no version 65"):
         withdraw_version(listed, 65, T0)
+
+
+def test_version_that_is_superseded_only_by_a_date_in_doubt_stays():
+    ledger = Ledger()
+    ledger.publish("a", [NewElements(orbit(1, 1))], T0 + HOUR, T0)
+    listed = ledger.publish("a", [NewElements(orbit(1, 2))], T0 + DAY, T0).versions
+    now = T0 + 400 * DAY
+    request = ("a", listed, ledger.held(), [Retirement("sat-2")], now + HOUR, now)
+    assert publish_version(*request).versions[:-1] == listed[1:]
+    assert publish_version(*request, earliest=T0 + 2 * HOUR).versions[:-1] == listed
