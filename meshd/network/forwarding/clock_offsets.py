@@ -20,7 +20,7 @@ from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
 from protocols.link import Heartbeat, Hello
-from protocols.types import MINUTE, SECOND, Duration, Instant, LinkId, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, LinkId, NodeId
 
 FRESH_NS = SECOND
 """Time for which a measured clock offset is beyond doubt, and the least time between two probes."""
@@ -78,13 +78,15 @@ class LinkClocks:
     def on_hello(self, node: NodeId, hello: Hello, now: Instant) -> list[Effect]:
         """Report a known node whose first hello shows that one of the two clocks is far off.
 
-        The handshake may never complete, since certificates and passes depend on the date.
+        The handshake may never complete, since certificates and passes depend on the date. The
+        note is repeated at most once an hour, which keeps the health report of the error current.
         """
         ahead_ns = now - hello.sent_at
         is_gross = abs(ahead_ns) > self._router.pace.stretch(GROSS_NS)
         if hello.answers or not is_gross or node not in self._router.directory.members:
             return []
-        is_news = node not in self._router.clocks.errors
+        before = self._router.clocks.errors.get(node)
+        is_news = before is None or before.at // HOUR != self._router.steady.read(now) // HOUR
         self._compare(node, ahead_ns, now)
         note = Note("clock-differs", {"node": node, "ahead_s": round(ahead_ns / SECOND)})
         return [note] if is_news else []

@@ -184,7 +184,10 @@ class Health:
                 is_news = self._on_statement(event, now)
             case BlobStored() | BlobUnwanted() | BlobDamaged() | ReportJob():
                 is_news = self._check_room(now)
-            case LinkReady() | LinkLost() | ClockMeasured():
+            case LinkReady():  # No other event shows that the fetch of a program has failed.
+                is_news = self._check_room(now)
+                is_news |= self._on_link(event, now)
+            case LinkLost() | ClockMeasured():
                 is_news = self._on_link(event, now)
             case _:
                 self._on_rare_event(event, now)

@@ -13,6 +13,7 @@ from meshd.core import (
     FilePublished,
     ProblemOccurred,
     ProblemsFound,
+    StandingJobStopped,
     StoreChanged,
 )
 from meshd.node.health import dossiers
@@ -26,6 +27,8 @@ from protocols.record import KINDS
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
+from tests.sim import standing_worlds
+from tests.sim import test_standing_unattended as unattended
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
 
 START = 20_000 * DAY
@@ -119,6 +122,32 @@ def test_a_filling_store_is_shown_from_the_next_pass_until_the_pass_after_its_en
     last = report_sequence(world, "n0")
     world.run_for(DAY)
     assert report_sequence(world, "n0") == last
+
+
+@pytest.mark.long
+def test_a_program_that_cannot_be_fetched_is_shown_at_the_next_pass() -> None:
+    station = standing_worlds.GROUND
+    satellite = standing_worlds.SATELLITE
+    world = standing_worlds.passes()
+    world.host(satellite).blobs.bytes_max = 1_000
+    standing_worlds.start(world)
+    standing_worlds.until(world, 106)
+    (duty,) = world.node(satellite).standing_member.view()
+    assert duty.fetch_code in shown(world, station, satellite)
+
+
+def test_a_standing_job_that_waits_for_room_is_shown_until_it_is_stopped() -> None:
+    station = standing_worlds.GROUND
+    satellite = standing_worlds.SATELLITE
+    world = unattended.ordered(size=100_000)
+    world.host(satellite).blobs.bytes_max = 110_000
+    standing_worlds.publish(world, "images/a", "images/b")
+    standing_worlds.until(world, 106)
+    problem = shown(world, station, satellite)["store-full"]
+    assert problem.detail == "the standing job 'filter' waits"
+    world.inject(world.host(station), StandingJobStopped("filter"))
+    standing_worlds.until(world, 108)
+    assert not shown(world, station, satellite)
 
 
 @pytest.mark.long
@@ -274,6 +303,18 @@ def test_a_station_sees_a_clock_that_is_far_off_and_tells_the_others(
     world.start("a")
     world.run_for(MINUTE)
     assert not shown(world, "b", "a") and not shown(world, "c", "a")
+
+
+def test_a_wrong_clock_is_seen_anew_while_its_handshakes_keep_failing() -> None:
+    world = wired(operators=1, certificate_lifetime_ns=100 * DAY)
+    world.injector.waive_clocks()
+    for _ in range(2):
+        world.kill("a")
+        world.run_for(3 * HOUR)
+        world.set_clock(world.host("a"), 4_000 * DAY)
+        world.start("a")
+        world.run_for(MINUTE)
+        assert world.now - shown(world, "b", "a")["clock-wrong"].reported_at <= MINUTE
 
 
 def test_a_satellite_and_its_station_both_blame_the_satellite_for_an_offset() -> None:
