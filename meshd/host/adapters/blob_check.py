@@ -61,8 +61,9 @@ def read_checked(
         OSError: The file cannot be read.
     """
     low, high = checked
-    running = array("I", entry.checksums or bytes(4))
-    hasher = SegmentHasher() if entry.checksums is None else None
+    checksums = entry.checksums  # Another reader may set them at any moment.
+    running = array("I", checksums or bytes(4))
+    hasher = SegmentHasher() if checksums is None else None
     crc = running[_boundary(low)]
     end = low
     parts = []

@@ -116,7 +116,8 @@ class SmallBlobs:
             yield self._database
         except (sqlite3.Error, MemoryError, UnicodeDecodeError) as error:
             text = f"{self._path.name}: {error}"
-            if is_corruption(error):
+            # The statements are fixed, so only a damaged header or schema makes them invalid.
+            if is_corruption(error) or error_name(error) == "SQLITE_ERROR":
                 raise CorruptDatabase(errno.EILSEQ, text) from error
             if error_name(error).startswith("SQLITE_BUSY"):
                 advice = "another program has it open; let that finish, or end it"

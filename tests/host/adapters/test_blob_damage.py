@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sqlite3
+from array import array
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
@@ -18,6 +19,7 @@ import protocols
 from meshd.core import BlobOpened, BlobRejected, OpenBlob, ReadBlob
 from meshd.core.blob_ledger import LOST_MAX, SEGMENT_BYTES, BlobLedger
 from meshd.core.ports import BlobUnreadable, StoreBlocked
+from meshd.host.adapters import blob_check
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import allocated_bytes
 from meshd.network.blobs.disk_effects import perform_disk_effects
@@ -268,3 +270,32 @@ def test_the_memory_of_lost_blobs_is_bounded() -> None:
     for number in range(LOST_MAX + 1):
         ledger.record_loss(Cid(str(number)))
     assert not ledger.is_lost(Cid("0")) and ledger.is_lost(Cid("1"))
+
+
+def test_two_first_readers_of_a_blob_do_not_disturb_each_other(
+    disk: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk.put(DATA)
+    restarted = BlobStore(disk.folder, LIMIT)
+
+    def overtaken(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        assert restarted.verify(CID)
+        return array(*arguments)
+
+    monkeypatch.setattr(blob_check, "array", overtaken)
+    assert restarted.get(CID) == DATA
+
+
+def test_a_flipped_bit_in_the_schema_of_the_copies_does_not_prevent_a_start(
+    disk: BlobStore,
+) -> None:
+    cid = disk.hold(b"small")
+    disk.flush()
+    disk.close_database()
+    path = disk.folder / "small.sqlite"
+    path.write_bytes(path.read_bytes().replace(b"value BLOB", b"walue BLOB"))
+    restarted = BlobStore(disk.folder, LIMIT)
+    restarted.hold(b"other")
+    restarted.flush()
+    assert restarted.get(cid) == b"small"
