@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
+from typing import NamedTuple
 
 import msgspec
 
@@ -28,7 +29,7 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.features import V5
 from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs
-from protocols.types import HOUR, SECOND, Instant, JobId, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
 REMOVAL_ROW = "removal/"
 """Key prefix of an unacknowledged removal. The job and the node follow, and its value is a time."""
@@ -44,6 +45,19 @@ REMOVAL_BACKOFF = Backoff(5 * SECOND, 6 * HOUR)
 
 RECENT_MAX = 1_024
 """Number of removed attempts that a node remembers, so that late messages do not restore them."""
+
+LATE_NS = 10 * MINUTE
+"""Time for which a sink ignores a removed job's results. Later ones are a new job's with its id."""
+
+
+class _Removed(NamedTuple):
+    """What a node remembers of a removed attempt."""
+
+    home: NodeId | None
+    deadline: Instant | None
+    """The attempt's deadline, or None if this node had only its results."""
+    at: Instant
+    """The steady time of the removal."""
 
 
 class JobRemovals:
@@ -69,8 +83,7 @@ class JobRemovals:
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self._tries: dict[NodeId, int] = {}
         self._timers = Timers[NodeId]()
-        self._recent: OrderedDict[JobId, tuple[NodeId | None, Instant | None]] = OrderedDict()
-        """The home and, if it is known, the deadline of each recently removed attempt."""
+        self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
         replicator.was_removed = self._had_deadline
 
     def awaited(self, job: JobId) -> list[NodeId]:
@@ -79,10 +92,17 @@ class JobRemovals:
 
     def was_removed(self, job: JobId, home: NodeId) -> bool:
         """Return whether an attempt at a job from this home has been removed recently."""
-        return job in self._recent and self._recent[job][0] == home
+        return job in self._recent and self._recent[job].home == home
+
+    def is_late(self, job: JobId, home: NodeId, now: Instant) -> bool:
+        """Return whether the announcement of a result is a straggler of a removed job."""
+        if not self.was_removed(job, home):
+            return False
+        return self._router.steady.read(now) < self._recent[job].at + LATE_NS
 
     def _had_deadline(self, job: JobId, deadline: Instant | None) -> bool:
-        return deadline is not None and job in self._recent and self._recent[job][1] == deadline
+        removed = self._recent.get(job)
+        return deadline is not None and removed is not None and removed.deadline == deadline
 
     def is_in_charge(self, job: JobId) -> bool:
         """Return whether this node may remove a job everywhere, as its home or its coordinator."""
@@ -110,18 +130,20 @@ class JobRemovals:
             return []
         if not self.is_in_charge(job):
             return self._sink.forget_attempts(job)
-        return persist_first([*self._tell_others(job, views, now), *self._delete(job, views)])
+        return persist_first([*self._tell_others(job, views, now), *self._delete(job, views, now)])
 
     def on_request(self, source: NodeId, request: RemoveJobs, now: Instant) -> list[Effect]:
         """Delete the jobs that their home or a guardian has removed, and acknowledge all."""
         effects: list[Effect] = []
         for job in request.jobs:
             views = self._views(job)
-            if not self._may_remove(source, job, views):
+            if not views:
+                effects += self._delete_results(job, source, now)
+            if not views or not self._may_remove(source, views):
                 continue
             if any(view.row.home == self._me for view in views):  # The sink heeds only the home.
                 effects += self._tell_others(job, views, now)
-            effects += self._delete(job, views)
+            effects += self._delete(job, views, now)
         answer = self._messenger.send(source, JobsRemoved(request.jobs), now)
         return persist_first([*effects, answer])
 
@@ -160,12 +182,10 @@ class JobRemovals:
         views = (self._coordinator.find(n) or self._replicator.find(n) for n in attempt_ids(job))
         return [view for view in views if view is not None]
 
-    def _may_remove(self, source: NodeId, job: JobId, views: list[JobView]) -> bool:
+    def _may_remove(self, source: NodeId, views: list[JobView]) -> bool:
         """Return whether a node may have a job deleted here. Only the home knows better than a
         record that shows the job running.
         """
-        if not views:
-            return any(row.scheduler == source for row in self._sink.results_of(job).values())
         latest = views[-1]
         if latest.row.status is JobStatus.RUNNING:
             return source == latest.row.home
@@ -200,17 +220,31 @@ class JobRemovals:
             self._timers.set(node, None)
         return [Persist(_key(job, node), None) for job in ended]
 
-    def _delete(self, job: JobId, views: list[JobView]) -> list[Effect]:
+    def _delete(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for name in attempt_ids(job):
             for row in islice(self._sink.by_job.get(name, {}).values(), 1):
-                self._recent[name] = (row.scheduler, None)
+                self._remember(name, row.scheduler, None, now)
         for view in views:
-            self._recent[view.job] = (view.row.home, view.row.deadline)
+            self._remember(view.job, view.row.home, view.row.deadline, now)
             effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
-        while len(self._recent) > RECENT_MAX:
-            self._recent.popitem(last=False)
         return [*effects, *self._sink.forget_attempts(job), Note("job-removed", {"job": job})]
+
+    def _delete_results(self, job: JobId, home: NodeId, now: Instant) -> list[Effect]:
+        """Delete only one home's results, because another home's job may have the same id."""
+        effects: list[Effect] = []
+        for name in attempt_ids(job):
+            if forgotten := self._sink.forget_from(name, home):
+                self._remember(name, home, None, now)
+                effects += forgotten
+        return [*effects, Note("job-removed", {"job": job})] if effects else []
+
+    def _remember(
+        self, attempt: JobId, home: NodeId | None, deadline: Instant | None, now: Instant
+    ) -> None:
+        self._recent[attempt] = _Removed(home, deadline, self._router.steady.read(now))
+        if len(self._recent) > RECENT_MAX:
+            self._recent.popitem(last=False)
 
 
 def _key(job: JobId, node: NodeId) -> str:

@@ -126,11 +126,12 @@ class ResultRetention:
 
     def _on_change(self, attempt: JobId) -> None:
         """Stop counting a job whose results have changed, and look at it again in a moment."""
+        if self._sink.is_managed(attempt):  # A child's id may begin with its parent's and "~".
+            return
         job = JobId(attempt.partition("~")[0])
         self._ended.set(job, None)
         self._total_bytes -= self._bytes.pop(job, 0)
-        if not self._sink.is_managed(attempt):
-            self._unsettled.set(job, self._steady_now + SECOND)
+        self._unsettled.set(job, self._steady_now + SECOND)
 
     def _review(self, job: JobId, now: Instant) -> None:
         """Count the results of a job that has ended, or else check it again with backoff."""

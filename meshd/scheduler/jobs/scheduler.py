@@ -577,7 +577,7 @@ class Scheduler:
         return handler(source, message, now)
 
     def _on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
-        if self.removals.was_removed(ready.job, ready.home or source):
+        if self.removals.is_late(ready.job, ready.home or source, now):
             return []
         return (self.host or self.sink).on_ready(source, ready, now)
 

@@ -227,6 +227,16 @@ class Sink:
             effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
         return effects
 
+    def forget_from(self, job: JobId, home: NodeId) -> list[Effect]:
+        """Do as `forget` does, but only for the results of the job that `home` accepted."""
+        rows = self.by_job.get(job, {})
+        keys = [(job, shard) for shard, row in rows.items() if row.scheduler == home]
+        effects = [effect for key in keys for effect in self._delete(key)]
+        for key, (scheduler, ready) in list(self.expected.items()) if keys else ():
+            if key[0] == job and (ready.home or scheduler) == home:
+                effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
+        return effects
+
     def forget_attempts(self, job: JobId) -> list[Effect]:
         """Delete the results of all attempts at a job."""
         known = {name for name, _ in self.expected}

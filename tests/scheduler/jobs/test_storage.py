@@ -7,10 +7,11 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from meshd.core import JobForgotten, JobRetried
+from meshd.core import JobForgotten, JobRetried, JobSubmitted
 from meshd.core.storage import Retention
-from meshd.scheduler.jobs.removals import REMOVAL_ROW
-from meshd.scheduler.jobs.result_retention import NEWEST_NS
+from meshd.scheduler.jobs import removals, result_retention
+from meshd.scheduler.jobs.removals import LATE_NS, REMOVAL_ROW
+from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, NEWEST_NS
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase, result_rows
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
@@ -271,6 +272,52 @@ def test_a_sink_removes_only_its_results() -> None:
     assert (world.node("b").scheduler.sink.rows, status(world, job)) == ({}, "completed")
 
 
+def submit_bare(world: World, home: str, shards: int) -> JobId:
+    """Run a job for the sink "c" under a bare id, as beside nodes of an earlier release."""
+    placement = PlacementSpec(nodes=(world.host(home).id,))
+    rows = tuple(ShardSpec(command=(home, str(number))) for number in range(shards))
+    spec = JobSpec("job", "onnx", rows, world.host("c").id, placement=placement, guardians=1)
+    job = JobId("nightly")
+    world.inject(world.host(home), JobSubmitted(job, msgspec.msgpack.encode(spec)))
+    world.run_for(MINUTE)
+    return job
+
+
+def test_a_removal_spares_the_results_of_another_home_with_the_same_id() -> None:
+    world = ring("abc")
+    job = submit_bare(world, "a", 1)
+    submit_bare(world, "b", 2)
+    sink = world.node("c").scheduler.sink
+    homes = [world.host(name).id for name in "ab"]
+    assert [row.scheduler for row in sink.rows_of(job)] == homes
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(SECOND)
+    assert {row.scheduler for row in sink.rows_of(job)} == {homes[1]}
+
+
+def test_a_sink_ignores_the_id_of_a_removed_job_only_for_a_while() -> None:
+    world = ring("ac")
+    job = submit_bare(world, "a", 1)
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    for wait_ns, is_late in ((SECOND, True), (LATE_NS, False)):
+        world.run_for(wait_ns)
+        at_sink = world.node("c").scheduler.removals
+        assert at_sink.is_late(job, world.host("a").id, world.now) is is_late
+
+
+def test_the_oldest_unconfirmed_removal_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(removals, "REMOVALS_MAX", 2)
+    world = ring("ab")
+    jobs = [submit(world, "a", "b") for _ in range(3)]
+    world.run_for(MINUTE)
+    world.kill("b")
+    for job in jobs:
+        world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(SECOND)
+    kept = {key.split("/")[1] for key in world.host("a").rows if key.startswith(REMOVAL_ROW)}
+    assert kept == set(jobs[1:]) and not world.node("a").scheduler.removals.awaited(jobs[0])
+
+
 # --- retention ------------------------------------------------------------------------------------
 
 
@@ -310,6 +357,24 @@ def test_the_oldest_results_make_room_and_the_newest_can_still_be_fetched() -> N
         [],
         "size",
     )
+
+
+def test_only_the_latest_expiries_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(result_retention, "EXPIRED_MAX", 2)
+    world = ring("a")
+    restart_with(world, Retention(age_ns=10 * SECOND))
+    jobs = [run_job(world, number) for number in range(3)]
+    assert [world.node("a").scheduler.retention.reason(job) for job in jobs] == ["", "age", "age"]
+    assert sum(key.startswith(EXPIRED_ROW) for key in world.host("a").rows) == 2
+
+
+def test_the_child_of_a_retry_does_not_exempt_its_parent_from_the_retention() -> None:
+    world = ring("a")
+    restart_with(world, Retention(age_ns=HOUR))
+    job = run_job(world, 0)
+    world.node("a").scheduler.sink.on_change(JobId(f"{job}~2+1"))
+    world.run_for(HOUR)
+    assert with_results(world) == []
 
 
 def test_the_results_of_a_running_job_are_kept() -> None:
