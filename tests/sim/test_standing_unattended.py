@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -164,6 +165,16 @@ def test_a_damaged_file_that_is_published_again_gets_one_good_result() -> None:
     assert_right(world)
 
 
+def test_a_file_that_is_published_again_late_in_its_wait_runs_once() -> None:
+    world = ordered()
+    publish_damaged(world, "images/a", b"a picture")
+    world.run_for(tasks.REPAIR_NS - 3 * SECOND)
+    cid = world.store(SATELLITE, b"a picture")
+    world.inject(world.host(SATELLITE), FilePublished("images/a", cid, 9))
+    until(world, 106)
+    assert codes(world) == ["ok"]
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_files_wait_for_a_damaged_program_to_be_fetched_again(restarts: bool) -> None:
     world = ordered()
@@ -275,6 +286,18 @@ def test_the_old_program_runs_until_the_new_one_has_arrived() -> None:
     assert_pins_match(world)
 
 
+def test_a_file_that_never_ran_has_the_present_version() -> None:
+    world = passes()
+    order(world)
+    ordered(world, program=NEW, seconds=60, replaces=True)
+    until(world, 104.9)
+    publish(world, *(f"images/{number}" for number in range(9)))
+    world.inject(world.host(GROUND), StandingJobStopped("filter"))
+    until(world, 107)
+    assert [each.outcome.version for each in results(world)] == [2] * 9
+    assert set(codes(world)) == {"cancelled"}
+
+
 def test_an_unchanged_program_keeps_its_version() -> None:
     world = ordered()
     order(world, replaces=True)
@@ -348,6 +371,35 @@ def test_a_retention_releases_the_oldest_results(retention: Retention, kept: int
     world.run_for(SECOND)
     assert (job(world).row.released, job(world).row.expired) == (5 - kept, 3 - kept)
     assert_pins_match(world)
+
+
+def test_an_expiry_at_a_restart_keeps_the_same_content_of_another_job() -> None:
+    world = ordered(passes(retention=Retention(2 * HOUR)))
+    publish(world, "images/a")
+    until(world, 120)
+    order(world, name="later", takes_existing=True)
+    until(world, 210)
+    (kept,) = world.node(GROUND).standing.jobs["later"].unreleased
+    assert kept.outcome.output == results(world)[0].outcome.output
+    world.kill(GROUND)
+    until(world, 230)
+    world.restart(GROUND)
+    world.run_for(SECOND)
+    assert job(world).row.expired == 1
+    assert_pins_match(world)
+
+
+def test_a_waiting_file_outlasts_a_retention_that_is_new_at_a_restart() -> None:
+    world = ordered(seconds=60)
+    satellite = world.host(SATELLITE)
+    satellite.blobs.keeps_released = False
+    publish(world, "images/a", "images/b", "images/c")
+    world.run_for(SECOND)
+    satellite.config = replace(satellite.config, file_retention=Retention(size_bytes=5_000))
+    restart(world)
+    assert published(world) == ["images/c"]
+    until(world, 107)
+    assert codes(world) == ["ok"] * 3
 
 
 @pytest.mark.parametrize("removes_files", [False, True])

@@ -61,8 +61,7 @@ A follower that has missed a removal finds that the checksum differs, and asks f
 does not happen while files are removed oldest first, or before any follower has been told of them.
 """
 
-
-REPAIR_WAIT_NS = 20 * SECOND
+REPAIR_WAIT_NS = 30 * SECOND
 """Time for which a file whose blob is damaged stays listed, so that it can be stored again."""
 
 
@@ -114,6 +113,8 @@ class PublishedFiles:
         """The time until which each damaged blob may be stored again, earliest first."""
         self._unpinned: Counter[Cid] = Counter()
         """The number of files that hold no reference, for each blob that was gone at the start."""
+        self._review_at: Instant | None = None
+        """The time of the node's start, until the retention has been applied after it."""
 
     @property
     def count(self) -> int:
@@ -175,9 +176,13 @@ class PublishedFiles:
                 return self._restore(event, steady)
             case _:
                 assert isinstance(event, TimerFired)
-                return [*self._drop_unrepaired(steady), *self._remove_expired(steady)]
+                self._review_at = None
+                effects = [*self._drop_unrepaired(steady), *self._remove_expired(steady)]
+                return effects + self._make_room("", None, steady)
 
     def next_deadline(self) -> Instant | None:
+        if self._review_at is not None:
+            return self._router.steady.mission_time(self._review_at)
         oldest = self._table.oldest()
         expiry = None if oldest is None else self.retention.expiry(oldest.published_at)
         times = [at for at in (expiry, next(iter(self._damaged.values()), None)) if at is not None]
@@ -197,7 +202,9 @@ class PublishedFiles:
             else:
                 self._unpinned[file.cid] += 1
                 self._await_repair(file.cid, steady)
-        return effects + self._make_room("", None, steady)  # The retention may be a new one.
+        # The retention waits for a timer, by which the other machines have pinned their blobs.
+        self._review_at = steady if self.retention and self.count else None
+        return effects
 
     # --- limits -----------------------------------------------------------------------------------
 

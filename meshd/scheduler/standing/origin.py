@@ -110,8 +110,12 @@ class StandingOrigin:
         """The time at which each member's unconfirmed results are confirmed at the latest."""
         self._order_at: Instant | None = None
         """A time at or before which the next order is due."""
+        self._review_at: Instant | None = None
+        """The time of the node's start, until the retention has been applied after it."""
 
     def next_deadline(self) -> Instant | None:
+        if self._review_at is not None:
+            return self._review_at
         expiries = map(self._collection.next_expiry, self.jobs.values())
         times = (self._order_at, *self._confirm_at.values(), *expiries)
         return min((at for at in times if at is not None), default=None)
@@ -154,6 +158,7 @@ class StandingOrigin:
         return effects + [each for member in members for each in self._on_blob(member, event, now)]
 
     def _wake(self, now: Instant) -> list[Effect]:
+        self._review_at = None
         due = [member for member, at in self._confirm_at.items() if at <= now]
         confirmations = [effect for member in due for effect in self._confirm(member, now)]
         expired = [each for job in self.jobs.values() for each in self._collection.expire(job, now)]
@@ -234,10 +239,9 @@ class StandingOrigin:
         for result in sorted(results, key=lambda result: result.number):
             if result.job in self.jobs:
                 self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
-        return [effect for job in self.jobs.values() for effect in self._take_up(job, now)]
-
-    def _take_up(self, job: StandingJob, now: Instant) -> list[Effect]:
-        return [*self._collection.pin(job), *self._collection.expire(job, now)]
+        # The retention waits for a timer, by which all that share a blob have pinned it.
+        self._review_at = now if self.jobs else None
+        return [effect for job in self.jobs.values() for effect in self._collection.pin(job)]
 
     # --- orders ---------------------------------------------------------------------------------
 

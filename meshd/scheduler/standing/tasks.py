@@ -28,6 +28,7 @@ from meshd.core import (
 )
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.files.published import REPAIR_WAIT_NS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
@@ -61,8 +62,11 @@ NO_ROOM = ("store-full", "disk-full", "store-failed")
 ROOM_BACKOFF = Backoff(10 * SECOND, 30 * MINUTE)
 """Delay before a run is tried in a store that was full, unless a result is collected sooner."""
 
-REPAIR_NS = 30 * SECOND
-"""Time for which a task waits for its damaged file, beyond any fetch of another copy."""
+REPAIR_NS = REPAIR_WAIT_NS
+"""Time for which a task waits for its damaged file, beyond any fetch of another copy.
+
+It ends when the file is dropped. The same content is a new file from then on, with its own task.
+"""
 
 DAMAGES_MAX = 3
 """Number of times that a task runs again because of damage. It then fails with "blob-damaged"."""
@@ -238,7 +242,9 @@ class Tasks:
 
     def _finish(self, duty: Duty, task: FileOutcome, now: Instant) -> list[Effect]:
         """Store a task's outcome and pin its result, and remove its file if the job says so."""
-        outcome = replace(task, finished_at=now, version=task.version or 1)
+        # A run of the first program is not stamped, and neither is a task that has had no run.
+        version = task.version or (1 if duty.starts[task.task] else duty.row.order.version)
+        outcome = replace(task, finished_at=now, version=version)
         duty.add_result(outcome)
         effects: list[Effect] = [duty.persist_task(outcome), *map(self._pin, outcome.cids)]
         if outcome.code == "ok" and duty.latest_order.removes_files:
