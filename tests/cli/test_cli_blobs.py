@@ -52,7 +52,7 @@ def test_a_damaged_blob_never_replaces_a_file(daemons: Homes, tmp_path: Path) ->
     out = tmp_path / "out"
     out.write_text("what was there before")
     fetched = meshd("blob", "get", cid, "-o", str(out), home=daemons["dave"])
-    assert (fetched.code, fetched.err.endswith("[hash-mismatch]\n")) == (1, True)
+    assert (fetched.code, fetched.err.endswith("[blob-damaged]\n")) == (1, True)
     assert out.read_text() == "what was there before"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "out"]
 

@@ -192,8 +192,9 @@ async def test_no_event_is_handled_before_the_first_commit_is_on_disk() -> None:
         assert (driver.handled, stub.commits) == (1, [])
         stub.gate.set()
         await until(lambda: driver.handled > 1)
-        sequence, ledger_head = stub.commits[0]
-        assert (sequence, ledger_head[0]) == (("sequence", b"1000"), "usage/head")
+        sequence, *others = stub.commits[0]
+        assert sequence == ("sequence", b"1000")
+        assert [key for key, _ in others] == ["steady-clock", "usage/head"]
         nursery.cancel_scope.cancel()
 
 

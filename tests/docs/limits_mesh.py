@@ -263,7 +263,7 @@ OPERATORS = (
     ),
     Limit(
         "renewals in one request",
-        "meshd.daemon.api.schema.certificates:RENEWALS_AT_ONCE_MAX",
+        "meshd.daemon.api.schema:RENEWALS_AT_ONCE_MAX",
         "",
     ),
     Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),

@@ -14,7 +14,17 @@ from meshd.apps.tunnels import schema as tunnel_schema
 from meshd.daemon.api import schema
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation
-from meshd.daemon.api.schema import jobs, outages, passes, standing, usage, zones
+from meshd.daemon.api.schema import (
+    certificates,
+    disk,
+    health,
+    jobs,
+    outages,
+    passes,
+    standing,
+    usage,
+    zones,
+)
 from meshd.daemon.handlers import regions
 from meshd.daemon.operations import OPERATIONS
 from meshd.queries import region_capacity
@@ -33,6 +43,9 @@ RECORDS = (
     | vars(serving_schema)
     | vars(tunnel_schema)
     | vars(file_schema)
+    | vars(certificates)
+    | vars(disk)
+    | vars(health)
     | vars(standing)
     | vars(passes)
     | vars(usage)

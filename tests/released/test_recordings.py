@@ -23,15 +23,10 @@ from tests.released.mixed_mesh import RELEASES, released_tree
 FOLDER = Path(__file__).parent
 RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
 
-FIRST_CHANGED = {
-    # A presence lists the node's features, so the node signs a different statement.
-    "0.1.0/London.rec": (1, "Started"),
-    # The message about a peer with another version of the link protocol has other words.
-    "0.2.0/refusals.rec": (3, "FrameReceived"),
-}
-"""The number and type of the first event to which today's node reacts differently, with the reason.
+FIRST_CHANGED = (1, "Started")
+"""The number and type of the first event to which today's node reacts differently.
 
-The other recordings replay to their end. Whoever changes a decision in one adds it here.
+A node stores its steady clock as it starts, which no earlier release did.
 """
 
 
@@ -47,7 +42,7 @@ def test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision(na
         result = replay_recording(data, verify)
     difference = result.difference
     changed = difference and (difference.number, difference.event.partition("(")[0])
-    assert changed == FIRST_CHANGED.get(name)
+    assert changed == FIRST_CHANGED
     assert result.events == (difference.number - 1 if difference else recorded)
 
 

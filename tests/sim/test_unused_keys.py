@@ -46,7 +46,11 @@ ALWAYS_USED = {
     "publish": "name size_bytes urgent",
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"
     " release",
-    "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes",
+    "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes remove_files"
+    " replace",
+    "flip-bit": "blob name",
+    "reboot": "by down",
+    "renew": "lifetime",
     "stream": "size_bytes writes rate_hz",
     "serve-model": "name on replicas compute stages model_bytes",
     "stop-model": "name",

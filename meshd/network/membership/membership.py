@@ -83,6 +83,9 @@ AWAITED_REVIEW_NS = MINUTE
 MISSED_PASSES_MAX = 2
 """Number of passes in which nobody hears a node, after which it is declared dead."""
 
+SUPERSEDED_NS = 7 * 24 * HOUR
+"""Age at which a node forgets an earlier epoch. A later suspicion of it costs one refutation."""
+
 _SUPERSEDED_MAX = 64
 """Number of its own earlier epochs that a node remembers, to avoid refuting them again."""
 
@@ -371,6 +374,8 @@ class Membership:
             self._presence = presence
             if before is not None and before != issued_at:
                 self._superseded.append(before)
+            while self._superseded and self._superseded[0] < issued_at - SUPERSEDED_NS:
+                self._superseded.popleft()
             return []
         missing = self._missing.get(node)
         if missing is not None and tag_of(node) in self._own_suspicions and before != issued_at:

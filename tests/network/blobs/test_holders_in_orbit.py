@@ -97,7 +97,7 @@ def test_a_blob_that_all_satellites_want_at_once_goes_up_once(mode: str) -> None
     assert len(world.node("g").router.blob_holders.of(cid)) == 4
 
 
-def test_a_restarted_source_learns_the_size_from_its_requesters() -> None:
+def test_a_restarted_source_knows_the_size_and_sends_one_copy() -> None:
     world = sky(UPLINK + LASERS)
     cid = stored(world)
     world.kill("g")
@@ -105,7 +105,7 @@ def test_a_restarted_source_learns_the_size_from_its_requesters() -> None:
     world.run_for(10 * SECOND)
     all_want(world, cid)
     seconds_until(world, cid, *SATELLITES)
-    assert copies(world, cid, *SATELLITES) == pytest.approx(1 + 3 * CHUNK_BYTES_MAX / SIZE)
+    assert copies(world, cid, *SATELLITES) == pytest.approx(1)
 
 
 @pytest.mark.parametrize(
