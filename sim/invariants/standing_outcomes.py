@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 from msgspec import msgpack
 
@@ -12,6 +12,7 @@ from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW, STORE_SHARE_MAX
 from meshd.scheduler.standing.duty import TASK_ROW, TaskRow
 from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult, StandingJob
+from meshd.scheduler.standing.tasks import DAMAGES_MAX
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, NodeId
@@ -40,8 +41,8 @@ class StandingOutcomes(Invariant):
 
     def __post_init__(self) -> None:
         self._hosts: dict[NodeId, Host] = {}
-        self._lost: set[tuple[NodeId, Cid]] = set()
-        """The blobs that each node has found damaged."""
+        self._lost: Counter[tuple[NodeId, Cid]] = Counter()
+        """The number of times that each node has found each blob damaged."""
         self._forgetful: set[NodeId] = set()
         """The nodes whose disks have been wiped or restored."""
         self._programs: defaultdict[tuple[NodeId, str], dict[int, JobSpec]] = defaultdict(dict)
@@ -51,7 +52,7 @@ class StandingOutcomes(Invariant):
         self._hosts[host.id] = host
         match step.event:
             case BlobDamaged(cid=cid):
-                self._lost.add((host.id, cid))
+                self._lost[host.id, cid] += 1
             case StandingJobWanted(name=name) if name in host.running.standing.jobs:
                 order = host.running.standing.jobs[name].row.order
                 self._programs[host.id, name][order.version] = order.spec
@@ -78,12 +79,15 @@ class StandingOutcomes(Invariant):
     def _has_no_copy(self, origin: Host, member: Host, result: CollectedResult) -> bool:
         """Return whether damage has struck a file, or a result of it that cannot be replaced.
 
-        A member replaces a result while it has the file, and an origin while the member has it.
+        A member replaces a result up to `DAMAGES_MAX` times while it has the file, and an origin
+        while the member has it.
         """
         file = result.outcome.input
         specs = self._programs[origin.id, result.job].values()
         outputs = {_output_of(spec, file, urgent) for spec in specs for urgent in (False, True)}
         if any(self._was_damaged(origin, cid) for cid in outputs):
+            return True
+        if sum(self._lost[member.id, cid] for cid in (file, *outputs)) > DAMAGES_MAX:
             return True
         is_hit = any(self._was_damaged(member, cid) for cid in (file, *outputs))
         return is_hit and member.blobs.size(file) is None
