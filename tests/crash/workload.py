@@ -29,7 +29,7 @@ ROWS_KEPT = 15
 VERSIONS = 12
 """Number of times that the atomically written file is replaced."""
 
-BLOBS_BYTES_MAX = 300_000
+BLOBS_BYTES_MAX = 430_000
 """Capacity of the blob store, which is too small for all blobs so that eviction occurs."""
 
 

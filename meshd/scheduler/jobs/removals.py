@@ -51,7 +51,7 @@ LATE_NS = 10 * MINUTE
 
 
 class _Removed(NamedTuple):
-    """What a node remembers of a removed attempt."""
+    """The record that a node keeps of a removed attempt."""
 
     home: NodeId | None
     deadline: Instant | None
