@@ -7,6 +7,9 @@ import re
 
 from protocols.errors import InputError
 
+BLOCK_BYTES = 4_096
+"""Size of a disk block on common file systems. A file takes a whole number of blocks."""
+
 _SIZE = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?(?:([MGT])(?:i?B|i)?)?", re.IGNORECASE)
 """Pattern of a size in a limit: a number, and an optional unit that counts in powers of 1,024."""
 

@@ -9,11 +9,9 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from meshd.base.sizes import BLOCK_BYTES
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import Cid
-
-BLOCK_BYTES = 4_096
-"""Size of a disk block on common file systems. A file takes a whole number of blocks."""
 
 ENTRY_BYTES = 256
 """Space that the names of a blob and of its marker file take in a half-empty folder block."""

@@ -385,6 +385,10 @@ class Driver:
         sizes = tuple(ports.blobs.size(cid) or 0 for cid in blobs)
         self._handle(Started(rows, blobs, addresses, sizes))
 
+    def wake(self) -> None:
+        """Compare the node's deadlines with the clock again, as is needed after a step of it."""
+        self._wakeup.unpark()
+
     def set_paused(self, *, still: bool) -> None:
         """Pause (`still=True`) or resume the handling of events, like SIGSTOP and SIGCONT.
 

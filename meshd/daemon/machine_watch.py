@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from meshd.core import AddressesChanged, Note, TimerFired
+from meshd.core import AddressesChanged, Note
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import clock_mismatch
 from meshd.host.adapters.libp2p.links import Libp2pLinks
@@ -74,7 +74,7 @@ async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:
 
 def _wake(context: DaemonContext) -> None:
     """Make the node and the planner compare their deadlines with the clock."""
-    context.driver.post(TimerFired())
+    context.driver.wake()
     if context.plan_source is not None:
         context.plan_source.updates.wake()
 

@@ -10,8 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from meshd.base.sizes import BLOCK_BYTES
 from meshd.core import BlobStored, OpenBlob
-from meshd.core.blob_ledger import BLOCK_BYTES, footprint
+from meshd.core.blob_ledger import footprint
 from meshd.host.adapters.blob_store import BlobStore, name_file
 from meshd.host.adapters.partial_blob import PartialBlob
 from meshd.network.blobs.disk_effects import perform_disk_effects
