@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.cli.problems import describe_group, describe_problem
 from meshd.client.connection import Client
+from meshd.node.health.dossiers import DOSSIER_ROW
 from tests.cli.conftest import WITHIN_S, meshd, up
 from tests.patience import until
 
@@ -59,6 +62,12 @@ def codes(home: Path, name: str = NAME) -> list[str]:
     return [each["code"] for row in rows if row["name"] == name for each in row["problems"]]
 
 
+def has_stored(home: Path, code: bytes) -> bool:
+    query = "SELECT value FROM rows WHERE key LIKE ? || '%'"
+    with closing(sqlite3.connect(home / "store.db")) as database:
+        return any(code in value for (value,) in database.execute(query, (DOSSIER_ROW,)))
+
+
 @pytest.mark.long
 def test_a_station_shows_a_satellites_problems_until_they_end(
     homes: tuple[Path, Path], tmp_path: Path
@@ -70,6 +79,7 @@ def test_a_station_shows_a_satellites_problems_until_they_end(
     assert meshd("connect", address, home=satellite).code == 0
     until(lambda: codes(station) == ["file-refused", "store-filling"], WITHIN_S)
     assert "warn  store-filling: 85% of" in meshd("doctor", home=satellite).out
+    until(lambda: has_stored(station, b"store-filling"), WITHIN_S)  # That follows after a second.
 
     assert meshd("down", home=satellite).code == meshd("down", home=station).code == 0
     up(station, "--name", "station")

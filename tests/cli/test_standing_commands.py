@@ -99,7 +99,7 @@ def test_a_program_is_replaced_and_processed_files_are_removed(mesh: Homes) -> N
         refused = standing(mesh, "run", *flags, *change, "--replace", "--", "true")
         assert "start another job" in refused.err
     assert (
-        "version 2 of tidy" in standing(mesh, "run", *flags, "--replace", "--", "echo", "new").out
+        "version 2 of tidy" in standing(mesh, "run", *flags, "--replace", "--", "echo", "new").err
     )
     until(
         lambda: standing(mesh, "show", "tidy", "--json").json["nodes"][0]["version"] == 2, WITHIN_S
