@@ -255,8 +255,9 @@ def test_every_file_that_a_disk_has_lost_is_reported_and_a_lost_result_is_made_a
     finished = {result.file for result in duty.results}
     assert finished
     world.kill(SATELLITE)
-    for cid in lost:
-        world.host(SATELLITE).blobs.release(cid)
+    store = world.host(SATELLITE).blobs
+    for cid in sorted(lost):
+        assert store.flip(cid, 0) and not store.verify(cid)  # The store deletes what is damaged.
     world.restart(SATELLITE)
     until(world, 106)
     names = [f"images/{number}" for number in range(300)]

@@ -401,7 +401,7 @@ async def test_a_machine_out_of_files_fails_a_shard_and_not_the_daemon(
         finished = await harness.outcome(**work)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)
-    assert finished.code == "crashed" and "Too many open files" in finished.message
+    assert finished.code == "store-failed" and "Too many open files" in finished.message
     assert (await harness.outcome(**work)).code == "ok"
 
 

@@ -78,6 +78,8 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return st.sampled_from(args)
     if origin in (typing.Union, types.UnionType):
         return st.one_of(*map(values, args))
+    if origin is dict:
+        return st.dictionaries(*map(values, args), max_size=3)
     if origin is tuple and args[-1] is Ellipsis:
         return st.lists(values(args[0]), max_size=3).map(tuple)
     if origin is tuple:

@@ -110,7 +110,7 @@ def test_job_ends_as_it_does_piece_by_piece(case: str) -> None:
     if case == "contact ends before a gap":  # A share of the gap would hide a loss of progress.
         assert job_ns(full) > HOUR
         assert abs(job_ns(flows) - job_ns(full)) <= SECOND
-    assert (flows.jobs[0].status == "completed") == (case != "full disk")
+    assert flows.jobs[0].status == "completed"
     assert link_bytes(flows) == pytest.approx(link_bytes(full), rel=BYTES_SHARE)
     assert flows.counters["flow_bytes"] > CASES[case]["jobs"][0]["input_bytes"] / 3
 
