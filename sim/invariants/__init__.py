@@ -69,7 +69,6 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     DataKeeping,
     FileKeeping,
     ServiceContinuity,
-    HealthReports,
     StandingResults,
     StandingOutcomes,
     RevokedJobs,

@@ -352,9 +352,10 @@ class FolderWatcher:
         for path in stuck:
             lacks_room = self._pending[path].reason.code in NO_ROOM
             groups.setdefault("files-full" if lacks_room else "file-unpublished", []).append(path)
+        if groups.keys() == self.problems.keys() and now < self._shown_at + REPORT_S:
+            return False
         problems = {code: self._describe(paths) for code, paths in groups.items()}
-        is_similar = problems.keys() == self.problems.keys() and now < self._shown_at + REPORT_S
-        if is_similar or problems == self.problems:
+        if problems == self.problems:
             return False
         self.problems = problems
         self._shown_at = now

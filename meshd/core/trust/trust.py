@@ -279,9 +279,12 @@ class Trust:
                 `now`.
         """
         certificate = verify_certificate(sealed, node, self.policy, self._verifier)
+        return self._require_valid(certificate, now)
+
+    def _require_valid(self, certificate: Certificate, now: Instant) -> Certificate:
         code = invalid_reason(certificate, now, self._revoked)
         if code:
-            message = f"certificate {certificate.serial} of {node} is not valid: {code}"
+            message = f"certificate {certificate.serial} of {certificate.node} is not valid: {code}"
             raise ProtocolError(code, message)
         return certificate
 
@@ -297,7 +300,7 @@ class Trust:
         embedded = verify_certificate(sealed, node, self.policy, self._verifier)
         if known and renews(known, embedded) and not invalid_reason(known, now, self._revoked):
             return known
-        return self._valid_certificate(sealed, node, now)
+        return self._require_valid(embedded, now)
 
     def _check(self, statement: Statement, now: Instant) -> None:
         author = NodeId(statement.author)

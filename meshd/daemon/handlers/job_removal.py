@@ -33,7 +33,8 @@ class JobRemovalApi:
                 service or a standing job, or "not-leading" if another node must remove it.
         """
         identity = find_results(self._context, job)[0]
-        self._check(identity)
+        if error := self._refusal(identity):
+            raise error
         return (await self._remove([identity]))[0]
 
     async def remove_ended(self) -> list[RemovedJob]:
@@ -48,11 +49,7 @@ class JobRemovalApi:
             view = scheduler.find(name)
             jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
         ended = (job for job in sorted(jobs) if scheduler.sink.has_ended(job, now))
-        return await self._remove([job for job in ended if self._refusal(job) is None])
-
-    def _check(self, job: JobId) -> None:
-        if error := self._refusal(job):
-            raise error
+        return await self._remove(list(ended))
 
     def _refusal(self, job: JobId) -> MeshError | None:
         scheduler = self._scheduler
@@ -79,7 +76,7 @@ class JobRemovalApi:
         removals = self._scheduler.removals
         removed: dict[JobId, RemovedJob] = {}
         for job in jobs:
-            if self._refusal(job) is not None:  # It has been retried meanwhile.
+            if self._refusal(job) is not None:  # It is in use, or has been retried meanwhile.
                 continue
             rows = self._scheduler.sink.rows_of(job)
             sizes = {cid: self._context.blobs.size(cid) or 0 for row in rows for cid in row.cids}
