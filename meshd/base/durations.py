@@ -35,3 +35,9 @@ def parse_duration(text: str) -> Duration:
         if decimals:
             total += int(decimals) * size // 10 ** len(decimals)
     return total
+
+
+def parse_offset(text: str) -> Duration:
+    """Parse a duration that may begin with a minus sign, as `parse_duration` does."""
+    size_ns = parse_duration(text.removeprefix("-"))
+    return -size_ns if text.startswith("-") else size_ns

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import trio
 from msgspec.structs import replace
 
+from meshd.base.durations import parse_offset
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError
@@ -437,5 +438,4 @@ class DaemonMesh(ABC):
 
 
 def _skewed(name: str, skew: Skew) -> SetClockSkew:
-    by = parse_duration(skew.by.removeprefix("-"))
-    return SetClockSkew(name, -by if skew.by.startswith("-") else by, round(skew.drift_ppm))
+    return SetClockSkew(name, parse_offset(skew.by), round(skew.drift_ppm))

@@ -13,8 +13,7 @@ from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import Cid
 from sim.engine.host import Host
-from sim.engine.modelled_shards import ShardInputs, modelled_output
-from sim.engine.repeated_bytes import PATTERN_BYTES, cid_of_compacted, modelled_bytes
+from sim.engine.modelled_shards import expected_file_output
 from sim.outcomes.outcome import Arrival
 from sim.scenario.actions import Publish, Standing
 from sim.scenario.workload import stored_request
@@ -77,7 +76,7 @@ class FileClient:
             return False
         spec = versions[result.version - 1]
         return any(
-            result.content == _expected_output(spec, cid, is_urgent=is_urgent)
+            result.content == expected_file_output(spec, cid, is_urgent=is_urgent)
             for cid, is_urgent in self._contents.get((result.source, result.file), ())
         )
 
@@ -88,15 +87,8 @@ class FileClient:
         versions = self._programs.get(result.name, ())
         return any(
             cid in damaged
-            or any(_expected_output(spec, cid, is_urgent=is_urgent) in damaged for spec in versions)
+            or any(
+                expected_file_output(spec, cid, is_urgent=is_urgent) in damaged for spec in versions
+            )
             for cid, is_urgent in self._contents.get((result.source, result.file), ())
         )
-
-
-def _expected_output(spec: JobSpec, file: Cid, *, is_urgent: bool) -> Cid:
-    """Return the output of a modelled filter for a file, in the size that its command sets."""
-    command = spec.shards[0].command
-    output = modelled_output(ShardInputs(spec.kind, spec.model, (file,), command))
-    routine_bytes, urgent_bytes = map(int, command[1:])
-    size = urgent_bytes if is_urgent and urgent_bytes else routine_bytes
-    return cid_of_compacted(modelled_bytes(output[:PATTERN_BYTES], size))

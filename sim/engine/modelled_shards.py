@@ -395,6 +395,14 @@ def _sized(output: bytes, command: tuple[str, ...], urgent: bool = False) -> byt
     return modelled_bytes(output[:PATTERN_BYTES], int(command[2 if urgent else 1]), hashed_max)
 
 
+def expected_file_output(spec: JobSpec, file: Cid, *, is_urgent: bool) -> Cid:
+    """Return the CID of a standing job's correct modelled output for a file."""
+    command = spec.shards[0].command
+    output = modelled_output(ShardInputs(spec.kind, spec.model, (file,), command))
+    has_urgent_size = command[:1] == (FILTER,) and int(command[2]) > 0
+    return cid_of_compacted(_sized(output, command, is_urgent and has_urgent_size))
+
+
 def expected_outputs(spec: JobSpec, job: str = "") -> list[Cid]:
     """Return the CID of the correct modelled output of each shard of a job, in shard order.
 

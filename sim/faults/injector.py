@@ -6,12 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import protocols
+from meshd.base.durations import parse_offset
 from meshd.core import SendFrame
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.orbits.sky import parse_duration
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.link import Heartbeat
-from protocols.types import SECOND, Cid, Duration, Instant
+from protocols.types import SECOND, Cid, Instant
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
@@ -142,7 +143,7 @@ class FaultInjector:
     def _skew(self, host: Host, action: Skew) -> None:
         simulator = self._simulator
         shown = host.local_time(simulator.now)
-        offset = host.clock_error_ns + _signed(action.by)
+        offset = host.clock_error_ns + parse_offset(action.by)
         back_ns = shown - simulator.now - offset
         simulator.sometimes("a node's clock ran at half speed after a step back", back_ns > 0)
         clock = simulator.set_clock(host, offset, round(action.drift_ppm))
@@ -155,7 +156,7 @@ class FaultInjector:
         simulator = self._simulator
         was_running = host.node is not None
         simulator.kill(host.name)
-        clock = simulator.set_clock(host, host.clock_error_ns + _signed(action.by))
+        clock = simulator.set_clock(host, host.clock_error_ns + parse_offset(action.by))
         self._judge_clocks(host, clock)
         if was_running:
             simulator.call_after(parse_duration(action.down), self._boot, host, host.incarnation)
@@ -264,12 +265,6 @@ class FaultInjector:
                 self._skew(host, Skew(nodes=(), by="0s"))
             if host.node is None and host.incarnation:
                 simulator.start(host.name)
-
-
-def _signed(duration: str) -> Duration:
-    """Parse a duration that may begin with a minus sign."""
-    size_ns = parse_duration(duration.removeprefix("-"))
-    return -size_ns if duration.startswith("-") else size_ns
 
 
 def _fail_next_commit(host: Host) -> None:

@@ -29,8 +29,8 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.node.subscribers import Part
+from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.states import JobStatus
-from meshd.scheduler.standing.duty import is_task
 from protocols import LinkMessage
 from protocols.errors import ProtocolError
 from protocols.frame import LENGTH_BYTES

@@ -13,13 +13,11 @@ from meshd.network.files.published import FILE_ROW, STORE_SHARE_MAX
 from meshd.scheduler.standing.duty import TASK_ROW, TaskRow
 from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult, StandingJob
 from meshd.scheduler.standing.tasks import DAMAGES_MAX
-from protocols.cid import cid_of
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
-from sim.engine.modelled_shards import FILTER, ShardInputs, modelled_output
-from sim.engine.repeated_bytes import PATTERN_BYTES, cid_of_compacted, modelled_bytes
+from sim.engine.modelled_shards import expected_file_output
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.liveness import living_hosts
@@ -84,7 +82,11 @@ class StandingOutcomes(Invariant):
         """
         file = result.outcome.input
         specs = self._programs[origin.id, result.job].values()
-        outputs = {_output_of(spec, file, urgent) for spec in specs for urgent in (False, True)}
+        outputs = {
+            expected_file_output(spec, file, is_urgent=urgent)
+            for spec in specs
+            for urgent in (False, True)
+        }
         if any(self._was_damaged(origin, cid) for cid in outputs):
             return True
         if sum(self._lost[member.id, cid] for cid in (file, *outputs)) > DAMAGES_MAX:
@@ -126,9 +128,9 @@ class StandingOutcomes(Invariant):
             spec = self._programs[origin.id, job.name].get(outcome.version)
             if outcome.code != "ok" or spec is None or origin.id in self._forgetful:
                 continue
-            is_right = outcome.output == _output_of(spec, outcome.input, outcome.urgent) or waive(
-                self.reached, Waiver.UNVERIFIED_RESULT, outcome.task in falsified
-            )
+            is_right = outcome.output == expected_file_output(
+                spec, outcome.input, is_urgent=outcome.urgent
+            ) or waive(self.reached, Waiver.UNVERIFIED_RESULT, outcome.task in falsified)
             require(is_right, "a file's result is that of the version which it names", result)
             if result.number > job.row.released:
                 store = origin.blobs
@@ -153,13 +155,3 @@ def _check_taken(host: Host, published: FilePublished, step: Step) -> None:
 def _is_full(host: Host) -> bool:
     """Return whether what a node must keep leaves less room than is reserved for work."""
     return host.blobs.ledger.fill > STORE_SHARE_MAX
-
-
-def _output_of(spec: JobSpec, file: Cid, is_urgent: bool) -> Cid:
-    """Return the output of a modelled program for a file. An urgent one has a size of its own."""
-    command = spec.shards[0].command
-    output = modelled_output(ShardInputs(spec.kind, spec.model, (file,), command))
-    if command[:1] != (FILTER,):
-        return cid_of(output)
-    size = int(command[2]) * is_urgent or int(command[1])
-    return cid_of_compacted(modelled_bytes(output[:PATTERN_BYTES], size))

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.names import some_names
 from meshd.core import (
     StandingJobRemoved,
     StandingJobStopped,
@@ -50,9 +51,6 @@ from protocols.types import NodeId
 
 PAGE_RESULTS = 256
 """Largest number of results in one response."""
-
-NAMES_SHOWN = 10
-"""Largest number of nodes that a warning names."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
 """Pattern of a valid name of a standing job."""
@@ -114,7 +112,7 @@ class StandingApi:
         if not request.replace:
             self._check_is_new(name)
         if kept:
-            names = ", ".join(sorted(map(self._names.name_of, kept))[:NAMES_SHOWN])
+            names = some_names(sorted(map(self._names.name_of, kept)))
             warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
         pattern = request.pattern.rstrip("/")
         reclaim_blobs(self._context, spec.cids)

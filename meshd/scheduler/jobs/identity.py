@@ -18,6 +18,9 @@ from protocols.types import Instant, JobId, NodeId
 IDENTITY_MARK = "@"
 """The character before the tag of an identity. No id that a user chooses contains it."""
 
+_TASK = re.compile(r"standing-[0-9a-f]{24}(-r[0-9]+)?")
+"""Pattern of the id of a job that runs a standing job's task: its id, and any number of the run."""
+
 WITHDRAWN = "withdrawn"
 """The code of a job that a strict submission withdrew, because too few guardians had it in time."""
 
@@ -102,3 +105,8 @@ def meant_by_id(views: list[JobView], me: NodeId) -> list[JobView]:
     views = [view for view in views if view.row.home in (me, None)] or views
     oldest_first = sorted(views, key=lambda view: (view.row.submitted_at, view.job))
     return list({view.row.home: view for view in oldest_first}.values())
+
+
+def is_task(job: JobId) -> bool:
+    """Return whether a job's id has the form of one that runs a task of a standing job."""
+    return _TASK.fullmatch(job) is not None

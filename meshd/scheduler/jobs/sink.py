@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 import msgspec
@@ -12,7 +11,7 @@ from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJo
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import attempt_ids
-from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, stem_of
+from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, stem_of
 from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -43,9 +42,6 @@ EVICTED_SHARE = 0.01
 
 ABANDONED_NS = DEADLINE_S_MAX * SECOND + 24 * HOUR
 """Time after its latest result at which any job has ended, since no deadline is further off."""
-
-_STANDING_TASK = re.compile(r"standing-[0-9a-f]{24}")
-"""Pattern of the id of the job in which a standing job processes one file."""
 
 
 class Sink:
@@ -119,7 +115,7 @@ class Sink:
         """Return whether a service, standing job or parent job takes and deletes the results."""
         row = next(iter(self.by_job.get(job, {}).values()), None)
         is_turn = row is not None and row.name == job and job.rpartition(".")[2].isdigit()
-        return (is_turn and "." in job) or CHILD_MARK in job or bool(_STANDING_TASK.fullmatch(job))
+        return (is_turn and "." in job) or CHILD_MARK in job or is_task(job)
 
     def has_ended(self, job: JobId, now: Instant) -> bool:
         """Return whether a job with results here is known to have ended, or must have by now."""

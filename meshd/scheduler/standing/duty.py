@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter, OrderedDict
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -21,9 +20,6 @@ ORDER_ROW = "standing-order/"
 
 TASK_ROW = "standing-task/"
 """Prefix of the storage key of a `TaskRow`. The task's id follows it."""
-
-_TASK = re.compile(r"standing-[0-9a-f]{24}(-r[0-9]+)?")
-"""Pattern of the id of a job that runs a task: the task's id, and the number of a repeated run."""
 
 
 class OrderRow(msgspec.Struct, frozen=True, array_like=True):
@@ -199,8 +195,3 @@ class Duty:
     def persist_task(self, task: FileOutcome) -> Persist:
         row = TaskRow(*self.key, task, self.starts[task.task])
         return Persist(TASK_ROW + task.task, msgpack.encode(row))
-
-
-def is_task(job: JobId) -> bool:
-    """Return whether a job's id has the form of one that runs a task of a standing job."""
-    return _TASK.fullmatch(job) is not None

@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable
 
 from meshd.core import Effect, FileRemoved, Persist
 from meshd.network.files.published import PublishedFiles
+from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.standing.duty import Duty, is_task
+from meshd.scheduler.standing.duty import Duty
 from protocols.files import PublishedFile
 from protocols.standing import FileOutcome
 from protocols.types import Cid, Instant, JobId, NodeId
