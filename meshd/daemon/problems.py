@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import trio
 
 from meshd.core import ProblemsFound
+from meshd.core.ports import SET_ASIDE_ROW
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
@@ -25,7 +26,6 @@ from meshd.network.forwarding.neighbours import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.health.health import CLOCK_WRONG, EXPIRED
 from meshd.node.health.own_problems import clipped
-from meshd.node.stored_rows import SET_ASIDE_ROW
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError

@@ -15,7 +15,7 @@ import msgspec
 
 import protocols
 from meshd.core import Effect, Note, Persist
-from meshd.core.ports import SET_ASIDE_ROW as SET_ASIDE_ROW
+from meshd.core.ports import SET_ASIDE_ROW
 from meshd.core.roster import decode_entry
 from meshd.core.trust.trust import CERTIFICATE_ROW
 from meshd.network.files.listings import LISTED_ROW, LISTING_ROW

@@ -11,7 +11,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from meshd.core import FrameReceived, SendFrame
-from meshd.node.stored_rows import SET_ASIDE_ROW
+from meshd.core.ports import SET_ASIDE_ROW
 from meshd.scheduler.jobs import coordinator, replicated_rows, states
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus

@@ -80,7 +80,7 @@ COUNT_START_MAX = (1 << 40) - (1 << 34)
 """Highest number that the clock may give. The protocol allows numbers up to 2^40."""
 
 
-class PostedLetter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
     """An outgoing letter as stored on disk, without the ordering fields set at each
     transmission.
     """

@@ -56,7 +56,7 @@ class Collection:
         unpinned = [BlobUnwanted(cid) for cid in job.row.order.spec.cids if cid not in job.lacking]
         job.row = replace(job.row, order=order)
         pinned = [self._pin(cid) for cid in order.spec.cids if cid not in job.lacking]
-        job.lacking &= job.repairing.union(job.cids) if job.lacking else set()
+        job.lacking &= job.repairing.union(job.cids)
         return [job.persist(), *pinned, *unpinned]
 
     def add(self, job: StandingJob, result: CollectedResult) -> list[Effect]:
