@@ -379,9 +379,12 @@ class Node:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
+        steady = self.router.steady
+        if type(event) is ClockStepped:  # Nothing may read the steady clock before it knows.
+            steady.on_step(event.by_ns, now)
+            self._touched |= self._in_use
         if now >= self._day_ends_at:
             self._end_day(now)
-        steady = self.router.steady
         if type(event) is TimerFired:
             effects = self._wake(event, now)
         elif type(event) is Started:
@@ -389,10 +392,6 @@ class Node:
             instance = self.config.instance
             steady.restore(rows, now, is_chosen=instance is not None and instance.anchor != 0)
             effects = moves + self._deliver(replace(event, rows=rows), now)
-        elif type(event) is ClockStepped:
-            steady.on_step(event.by_ns, now)
-            self._touched |= self._in_use
-            effects = self._deliver(event, now)
         else:
             effects = self._deliver(event, now)
         if self.trust.policy is not self.config.trust:  # The certificate has been renewed.

@@ -143,3 +143,14 @@ def test_a_standing_job_misses_no_file(error_ns: int, reboots: bool, wrong: str)
     until(world, 36)
     outcomes = sorted((each.outcome.file, each.outcome.code) for each in standing.results(world))
     assert outcomes == [(f"images/{name}", "ok") for name in ("after", "runs", "under", "waits")]
+
+
+def test_a_step_of_the_clock_does_not_make_a_node_forget_the_packets_it_has_seen() -> None:
+    world = three_passes()
+    until(world, 2)
+    packet = world.send("n0", "n1", b"once")
+    world.run_for(SECOND)
+    delivered = world.node("n1").forwarder._delivered
+    assert packet in delivered
+    set_date(world, "n1", 40 * DAY, reboots=False)
+    assert packet in delivered
