@@ -78,8 +78,6 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return st.sampled_from(args)
     if origin in (typing.Union, types.UnionType):
         return st.one_of(*map(values, args))
-    if origin is dict:
-        return st.dictionaries(*map(values, args), max_size=3)
     if origin is tuple and args[-1] is Ellipsis:
         return st.lists(values(args[0]), max_size=3).map(tuple)
     if origin is tuple:
@@ -91,6 +89,7 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         bool: st.booleans(),
         float: st.floats(0.5, 900.0),
         type(None): st.none(),
+        dict[str, str | int | float]: st.dictionaries(TEXT, TEXT | st.integers(1, 60), max_size=3),
     }
     if kind in plain:
         return plain[kind]
