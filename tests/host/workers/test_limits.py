@@ -81,6 +81,26 @@ async def test_a_limit_reached_inside_a_successful_script_fails_it(
     assert harness.pool._command_workers[0].starts == 1
 
 
+UNSAMPLED = """
+import subprocess, sys
+from types import SimpleNamespace
+from meshd.host.workers.child import command
+len(b"x" * (300 << 20))  # the high-water mark that a worker inherits from a large daemon
+command.SAMPLE_S = 600
+process = subprocess.Popen([sys.executable, "-ISc", "b'x' * (200 << 20)"], preexec_fn=int)
+capture = SimpleNamespace(pipes=[], drain=int)
+shard = SimpleNamespace(memory_bytes=150 << 20)
+command._supervise(process, capture, shard, None, None, command.Control(print))
+"""
+"""A worker that takes no sample of a command, which needs more memory than its limit."""
+
+
+@pytest.mark.linux("the high-water mark of a process")
+def test_a_peak_between_samples_counts_however_large_the_daemon_is() -> None:
+    worker = subprocess.run([sys.executable, "-c", UNSAMPLED], capture_output=True, check=False)
+    assert b"more memory than its limit of memory_mb = 150" in worker.stderr
+
+
 async def test_a_program_may_report_errors_that_no_limit_caused(harness: WorkerHarness) -> None:
     handling = "import os\ntry: [os.dup(0) for _ in range(99)]\nexcept OSError as e: exit(str(e))"
     for script in (

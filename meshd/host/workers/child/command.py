@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import resource
 import select
 import shutil
 import signal
@@ -24,7 +23,7 @@ from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.passing_errors import raise_if_passing
-from meshd.host.workers.child.process_tree import ProcessTree
+from meshd.host.workers.child.process_tree import ProcessTree, resident_bytes
 from meshd.host.workers.child.python_command import open_stdin
 from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program, text_end
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch, PortWatch
@@ -201,6 +200,7 @@ def _supervise(
     """Wait for a command and return its exit status, or raise MeshError at a limit or a stop."""
     memory = MemoryWatch(shard.memory_bytes)
     ports = PortWatch(control.report_port)
+    forked_bytes = resident_bytes(os.getpid())
 
     def sample() -> None:
         pids = _TREE.pids()
@@ -225,9 +225,11 @@ def _supervise(
     _, status, usage = ended
     process.returncode = os.waitstatus_to_exitcode(status)
     # The kernel's high-water mark reveals a peak between two samples. It starts at the size of this
-    # worker, from which the command was forked.
-    if usage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_MARGIN:
-        memory.check_process(usage.ru_maxrss * _PEAK_UNIT_BYTES)
+    # worker when it forked the command. The worker's own mark is no measure of that, because it
+    # started at the size of the daemon.
+    peak_bytes = usage.ru_maxrss * _PEAK_UNIT_BYTES
+    if peak_bytes > forked_bytes * _PEAK_MARGIN:
+        memory.check_process(peak_bytes)
     return process.returncode
 
 
