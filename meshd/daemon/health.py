@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from meshd.daemon.api.schema.health import NodeProblem, ProblemGroup
 from meshd.daemon.context import DaemonContext
 from meshd.node.health.dossiers import KnownProblem
+from meshd.node.health.health import CLOCK_WRONG
 from meshd.orbits.sky.timescale import format_time
 from protocols.types import SECOND, Instant, NodeId
 
@@ -68,6 +69,9 @@ ADVICE = {
 }
 """The advice for each code of problem, in which `{name}` and `{id}` stand for the node."""
 
+MISSION_CLOCK_ADVICE = "start all daemons with the same --epoch and --speed"
+"""The advice for a wrong clock in a mesh whose time is not that of its machines."""
+
 OTHER_ADVICE = "meshd doctor on that node has advice"
 """The advice for any other code, such as one that a later release reports."""
 
@@ -123,7 +127,7 @@ def _record(context: DaemonContext, node: NodeId, known: KnownProblem, now: Inst
         message += f", at {format_time(known.last_at)}"
     elif known.count:
         message += f" ({known.count:,} times), last at {format_time(known.last_at)}"
-    advice = ADVICE.get(known.code, OTHER_ADVICE)
+    advice = _advice(context, known.code)
     return NodeProblem(
         code=known.code,
         message=message,
@@ -134,3 +138,12 @@ def _record(context: DaemonContext, node: NodeId, known: KnownProblem, now: Inst
         age_s=round(max(0, now - known.reported_at) / SECOND, 3),
         witness=None if known.witness is None else name_of(known.witness),
     )
+
+
+def _advice(context: DaemonContext, code: str) -> str:
+    if code == CLOCK_WRONG:
+        neighbours = context.node.neighbours.view()
+        clocks = (context.node.config.instance, *(each.instance for each in neighbours))
+        if any(clock is not None and clock.anchor for clock in clocks):
+            return MISSION_CLOCK_ADVICE
+    return ADVICE.get(code, OTHER_ADVICE)
