@@ -6,21 +6,23 @@ results and keep them for a week. The uplink has 9.6 kb/s, passes are up to a mi
 and one in ten is lost. New elements are published every five days, except for three weeks. Bits
 flip in pictures, programs and results, nodes reboot with clocks that are wrong by up to 20 years,
 and one station is out for a week, so that a disk fills. A camera keeps a refused picture and offers
-it again. The program is replaced halfway, and the operator renews the certificates when a station
-reports that they are about to expire. The busy satellite and the stations never restart in the last
-300 days, so that a leak has time to show.
+it again. The program is replaced halfway. The operator renews the certificates when a station
+reports that they are about to expire, and rehearses that on the first day, so that both compared
+months include the row of a renewed certificate. The busy satellite and the stations never restart
+in the last 300 days, so that a leak has time to show.
 
 Expectation: each picture has exactly one result, which is the right one for its version of the
 program. Only a picture whose sole copy, or whose result, was damaged may end in an error. A station
 hears of every kind of problem. In the last month, the nodes' tables, databases, stores and work are
-within 1.1 times those of the second month. Work is counted in events and effects, and the CPU time
-is reported beside it.
+within 1.1 times those of the second month. Work is counted in events and effects. The growth of the
+CPU time is reported beside it, relative to a fixed task that shows how fast the machine was then.
 """
 
 from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict, deque
+from copy import deepcopy
 from datetime import date, timedelta
 from math import degrees
 from random import Random
@@ -187,17 +189,21 @@ async def experiment(mesh: ExperimentMesh) -> None:
     months = {day: _Month() for day in (SECOND_MONTH.start, days - len(SECOND_MONTH))}
     await mesh.run_for("1s")
     await _start_jobs(mesh)
+    await _renew(mesh)
     for day in range(days + LAST_PASSES_DAYS):
         work = await mesh.work()
         cpu_s = time.process_time()
+        fixed_s = 0.0
         for strip in range(day * STRIPS, (day + 1) * STRIPS):
             await mesh.run_until((strip + 0.5) * DAY_S / STRIPS)
             await cameras.offer(strip if day < days else None)
             await _inject_faults(mesh, cameras, strip, days)
             await ground.watch(day)
+            fixed_s += _time_fixed_task()
+        cpu_s = time.process_time() - cpu_s - fixed_s
         for first, month in months.items():
             if first >= SECOND_MONTH.start and first <= day < first + len(SECOND_MONTH) <= days:
-                await month.add_day(mesh, await mesh.work() - work, time.process_time() - cpu_s)
+                await month.add_day(mesh, await mesh.work() - work, cpu_s, fixed_s)
     await mesh.run_until(mesh.duration_s)
     await ground.watch(days + LAST_PASSES_DAYS)
     _check_results(mesh, cameras, ground.results)
@@ -211,6 +217,19 @@ async def _start_jobs(mesh: ExperimentMesh, **keys: Any) -> None:
         members = [name for name, origin in ORIGINS.items() if origin == station]
         keys |= {"name": station.lower(), "remove_files": True, **FILTER}
         mesh.claim(bool(await mesh.standing(station, "images/*", members, **keys)), "a job starts")
+
+
+async def _renew(mesh: ExperimentMesh) -> None:
+    await mesh.renew(NORTH, NORTH, BUSY)
+    await mesh.renew(SOUTH, SOUTH, SECOND, THIRD)
+
+
+def _time_fixed_task() -> float:
+    """Return the CPU time of a task of a few milliseconds, which rises when the machine is busy."""
+    began = time.process_time()
+    for _ in range(5):
+        deepcopy(SCENARIO)
+    return time.process_time() - began
 
 
 async def _inject_faults(mesh: ExperimentMesh, cameras: _Cameras, strip: int, days: int) -> None:
@@ -285,8 +304,7 @@ class _Ground:
                     self._expiring.add(satellite)
         if self._expiring and not self._renewals:
             self._renewals += 1
-            await mesh.renew(NORTH, NORTH, BUSY)
-            await mesh.renew(SOUTH, SOUTH, SECOND, THIRD)
+            await _renew(mesh)
 
     def measure(self) -> None:
         for kind, codes in PROBLEMS.items():
@@ -327,9 +345,12 @@ class _Month:
         self.tables: Counter[str] = Counter()
         """The entries of each single table, and the rows of each kind, by node and name."""
         self.cpu_s = 0.0
+        self.fixed_s = 0.0
+        """The CPU time of the fixed task, which ran equally often in each month."""
 
-    async def add_day(self, mesh: ExperimentMesh, work: int, cpu_s: float) -> None:
+    async def add_day(self, mesh: ExperimentMesh, work: int, cpu_s: float, fixed_s: float) -> None:
         self.cpu_s += cpu_s
+        self.fixed_s += fixed_s
         self.totals["work"][""] += work
         for node in mesh.names:
             usage = await mesh.usage(node)
@@ -347,7 +368,7 @@ def _compare(mesh: ExperimentMesh, second: _Month, last: _Month) -> None:
     days = len(SECOND_MONTH)
     for what, sums in second.totals.items():
         mesh.measure(f"growth.{what}", max(last.totals[what][node] / sums[node] for node in sums))
-    mesh.measure("growth.cpu", last.cpu_s / second.cpu_s)
+    mesh.measure("growth.cpu", (last.cpu_s / last.fixed_s) / (second.cpu_s / second.fixed_s))
     mesh.measure("cpu_s_per_day.second_month", second.cpu_s / days)
     mesh.measure("cpu_s_per_day.last_month", last.cpu_s / days)
     grown = [

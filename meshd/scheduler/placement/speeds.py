@@ -55,12 +55,20 @@ class Slowness(NamedTuple):
     fade_ns: Duration
 
 
+class _Run(NamedTuple):
+    """A successful run, with which later ones are compared."""
+
+    node: NodeId
+    ratio: float
+    """The measured time divided by the claimed time."""
+
+
 class NodeSpeeds:
     """Tracks the factor by which each node is slower than it advertises."""
 
     def __init__(self) -> None:
-        self._runs: dict[Hashable, deque[tuple[NodeId, float]]] = {}
-        """The node and the ratio of measured to claimed time of recent runs, by type of work."""
+        self._runs: dict[Hashable, deque[_Run]] = {}
+        """The recent runs of each type of work."""
         self._suspected: dict[NodeId, float] = {}
         """The slowness of the latest run of each node whose latest run was slow."""
         self._slow: dict[NodeId, Slowness] = {}
@@ -101,7 +109,7 @@ class NodeSpeeds:
                 return
             self.forget(node)
         runs = self._runs.pop(sort, None) or deque(maxlen=RUNS_KEPT)
-        runs.append((node, took_ns / claimed_ns / self.slowness(node, now)))
+        runs.append(_Run(node, took_ns / claimed_ns / self.slowness(node, now)))
         self._runs[sort] = runs
         if len(self._runs) > SORTS_MAX:
             del self._runs[next(iter(self._runs))]
