@@ -30,8 +30,23 @@ Ended = Annotated[
     ),
 ]
 
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Delete the incomplete results of the named jobs although this node cannot tell "
+        "whether they have ended.",
+    ),
+]
 
-def rm(jobs: JobNames = None, ended: Ended = False, home: Home = None, json: Json = False) -> None:
+
+def rm(
+    jobs: JobNames = None,
+    ended: Ended = False,
+    force: Force = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
     """Delete ended jobs, and free the space of their results.
 
     A job is deleted with all its attempts, also on its guardians and its sink, which are told at
@@ -42,11 +57,13 @@ def rm(jobs: JobNames = None, ended: Ended = False, home: Home = None, json: Jso
     """
     if bool(jobs) == ended:
         raise InputError("usage", "name the jobs to delete, or give --ended, but not both")
+    if ended and force:
+        raise InputError("usage", "--force needs the ids of jobs, and does not go with --ended")
     client = Client(home)
     removed: list[dict[str, Any]] = client.post("/v1/jobs/remove-ended") if ended else []
     try:
         for job in dict.fromkeys(jobs or ()):
-            removed.append(client.post(job_path(job, "/remove")))
+            removed.append(client.post(job_path(job, "/remove"), force=force))
     finally:
         for answer in () if json else removed:
             print_line(_describe(answer))

@@ -35,5 +35,6 @@ def test_removed_jobs_leave_the_account_of_the_disk(daemons: Homes, tmp_path: Pa
         Mesh(home).remove_job("rm-one")
     assert refused.value.code == "unknown-job"
 
+    assert "--force needs the ids" in meshd("job", "rm", "--ended", "--force", home=home).err
     assert "removed rm-two with 1 result" in meshd("job", "rm", "--ended", home=home).out
     assert "rm-two" not in results_on_disk(home)

@@ -133,8 +133,9 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Run the job again under a new id, and save its results sooner.",
         ),
         "still-running": (
-            "The job has not ended, so it cannot be removed.",
-            "Wait for it, or cancel it with `meshd job cancel`.",
+            "The job has not ended, or its sink cannot tell, so it cannot be removed.",
+            "Wait for it, or cancel it with `meshd job cancel`. If the sink cannot tell, remove it "
+            "on the node that accepted it, or give `--force`.",
         ),
         "job-in-use": (
             "The job is a turn of a service, or a part of a standing job or of a larger job.",

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from meshd.core import JobForgotten
-from meshd.daemon.api.schema.jobs import RemovedJob
+from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_lookup import find_results
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id, untagged
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus, ResultRow
 from protocols.errors import MeshError
 from protocols.types import JobId
 
@@ -23,19 +23,20 @@ class JobRemovalApi:
         self._context = context
         self._scheduler = context.node.scheduler
 
-    async def remove(self, job: str) -> RemovedJob:
+    async def remove(self, job: str, request: RemoveJobRequest) -> RemovedJob:
         """Delete an ended job with all its attempts and results, also on its guardians and sink.
 
         On a sink that neither accepted nor leads the job, only the results there are deleted.
 
         Raises:
-            MeshError: "still-running" if the job has not ended, "job-in-use" if it belongs to a
-                service or a standing job, or "not-leading" if another node must remove it.
+            MeshError: "still-running" if the job is not known to have ended, "job-in-use" if it
+                belongs to a service or a standing job, or "not-leading" if another node must
+                remove it.
         """
         identity = find_results(self._context, job)[0]
-        if error := self._refusal(identity):
+        if error := self._refusal(identity, force=request.force):
             raise error
-        return (await self._remove([identity]))[0]
+        return (await self._remove([identity], force=request.force))[0]
 
     async def remove_ended(self) -> list[RemovedJob]:
         """Delete all ended jobs that this node accepted or leads, and all ended jobs' results here.
@@ -43,51 +44,66 @@ class JobRemovalApi:
         The jobs of services and of standing jobs are left alone.
         """
         scheduler = self._scheduler
-        now = self._context.clock.now()
         jobs = set()
         for name in sorted({*scheduler.names(), *scheduler.sink.by_job}):
-            view = scheduler.find(name)
-            jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
-        ended = (job for job in sorted(jobs) if scheduler.sink.has_ended(job, now))
-        return await self._remove(list(ended))
+            if not scheduler.sink.is_managed(name):
+                view = scheduler.find(name)
+                jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
+        return await self._remove(sorted(jobs), force=False)
 
-    def _refusal(self, job: JobId) -> MeshError | None:
+    def _refusal(self, job: JobId, *, force: bool) -> MeshError | None:
         scheduler = self._scheduler
+        removals = scheduler.removals
         view = scheduler.latest_attempt(job)
         name = self._name(job)
         if scheduler.sink.is_managed(job) or job in scheduler.coordinator.store.service_turns:
             message = f"{name} is part of a service or of another job, which deletes it in time"
             return MeshError("job-in-use", message)
-        is_arriving = any(awaited == job for awaited, _ in scheduler.sink.expected)
-        if view.row.status is JobStatus.RUNNING if view else is_arriving:
+        if view and view.row.status is JobStatus.RUNNING:
             message = f"{name} is still running; wait for it, or run `meshd job cancel {name}`"
             return MeshError("still-running", message)
-        if view and not (scheduler.removals.is_in_charge(job) or scheduler.sink.rows_of(job)):
+        if view and not (removals.is_in_charge(job) or removals.results(job)):
             home = self._context.names.name_of(view.row.home or self._context.me)
             return MeshError("not-leading", f"this node only guards {name}; remove it on {home}")
+        if not force and removals.may_be_running(job, self._context.clock.now()):
+            message = f"{name} may still be running, since only some of its results are here"
+            advice = f"remove it on {self._latest_home(job)}, or give --force to delete them"
+            return MeshError("still-running", f"{message}; {advice}")
         return None
+
+    def _latest_home(self, job: JobId) -> str:
+        """Name the node to ask about a job whose latest attempt has only its results here."""
+        rows = self._scheduler.sink.rows_of(job)
+        if not rows or rows[-1].scheduler == self._context.me:
+            return "the node that leads it"
+        return self._context.names.name_of(rows[-1].scheduler)
 
     def _name(self, job: JobId) -> str:
         view = self._scheduler.latest_attempt(job)
         return given_id(view) if view else untagged(job)
 
-    async def _remove(self, jobs: list[JobId]) -> list[RemovedJob]:
+    async def _remove(self, jobs: list[JobId], *, force: bool) -> list[RemovedJob]:
         driver = self._context.driver
         removals = self._scheduler.removals
         removed: dict[JobId, RemovedJob] = {}
+        results: dict[JobId, list[ResultRow]] = {}
         for job in jobs:
-            if self._refusal(job) is not None:  # It is in use, or has been retried meanwhile.
+            if self._refusal(job, force=force):  # Any job may have been retried meanwhile.
                 continue
-            rows = self._scheduler.sink.rows_of(job)
+            rows = results[job] = removals.results(job)
             sizes = {cid: self._context.blobs.size(cid) or 0 for row in rows for cid in row.cids}
             removed[job] = RemovedJob(self._name(job), len(rows), sum(sizes.values()), [])
             await driver.submit(JobForgotten(job, everywhere=True))
-        await driver.wait_until(lambda: not any(map(self._is_pending, removed)), CONFIRMATION_S)
+        await driver.wait_until(
+            lambda: not any(map(self._is_pending, results, results.values())), CONFIRMATION_S
+        )
         for job, answer in removed.items():
             answer.pending = sorted(map(self._context.names.name_of, removals.awaited(job)))
         return list(removed.values())
 
-    def _is_pending(self, job: JobId) -> bool:
+    def _is_pending(self, job: JobId, results: list[ResultRow]) -> bool:
+        """Return whether a removal, which is to delete these results here, is still under way."""
         scheduler = self._scheduler
-        is_here = scheduler.sink.rows_of(job) or scheduler.removals.is_in_charge(job)
+        homes = {row.scheduler for row in results}
+        is_here = scheduler.sink.rows_of(job, homes) or scheduler.removals.is_in_charge(job)
         return bool(is_here or scheduler.removals.awaited(job))

@@ -20,9 +20,10 @@ from meshd.core import Effect, Note, Persist
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.identity import IDENTITY_MARK
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.sink import Sink
-from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
@@ -109,6 +110,25 @@ class JobRemovals:
         led = self._coordinator.names()
         return any(view.row.home == self._me or view.job in led for view in self._views(job))
 
+    def results(self, job: JobId) -> list[ResultRow]:
+        """Return the results that a removal of a job on this node would delete here."""
+        return self._sink.rows_of(job, self._homes(job, self._views(job)))
+
+    def may_be_running(self, job: JobId, now: Instant) -> bool:
+        """Return whether this node has no proof that a job has ended.
+
+        A sink that does not guard a job is not told of its end, so it goes by the results. A home
+        drops the record of a running job only if the job has moved to other guardians.
+        """
+        names = set(attempt_ids(job))
+        is_unknown = not self._views(job)
+        if is_unknown and any(name in names for name, _ in self._sink.expected):
+            return True
+        if is_unknown and names.isdisjoint(self._replicator.departed.jobs):
+            is_own = all(row.scheduler == self._me for row in self._sink.rows_of(job))
+            return not (is_own or self._sink.has_ended(job, now))
+        return not self._sink.has_ended(job, now)
+
     def next_deadline(self) -> Instant | None:
         return self._timers.next_deadline()
 
@@ -122,6 +142,9 @@ class JobRemovals:
     def remove(self, job: JobId, now: Instant) -> list[Effect]:
         """Delete a job unless it is running. A node that is not in charge deletes only results.
 
+        If this node has no record of the latest attempt, the results are deleted regardless. The
+        caller must therefore check `may_be_running`, unless the user insists.
+
         Args:
             job: The identity of the job's first attempt.
         """
@@ -129,7 +152,7 @@ class JobRemovals:
         if views and views[-1].row.status is JobStatus.RUNNING:
             return []
         if not self.is_in_charge(job):
-            return self._sink.forget_attempts(job)
+            return self._sink.forget_attempts(job, self._homes(job, views))
         return persist_first([*self._tell_others(job, views, now), *self._delete(job, views, now)])
 
     def on_request(self, source: NodeId, request: RemoveJobs, now: Instant) -> list[Effect]:
@@ -137,7 +160,7 @@ class JobRemovals:
         effects: list[Effect] = []
         for job in request.jobs:
             views = self._views(job)
-            if not views:
+            if not views or self._is_namesake(job, source, views):
                 effects += self._delete_results(job, source, now)
             if not views or not self._may_remove(source, views):
                 continue
@@ -182,6 +205,21 @@ class JobRemovals:
         views = (self._coordinator.find(n) or self._replicator.find(n) for n in attempt_ids(job))
         return [view for view in views if view is not None]
 
+    def _homes(self, job: JobId, views: list[JobView]) -> set[NodeId] | None:
+        """Return the homes whose results belong to the recorded attempts, or None if all do.
+
+        Other homes may have jobs with the same id, unless it has a tag. A retry's home is the node
+        that started it, so one job can have several.
+        """
+        if not views or IDENTITY_MARK in job:
+            return None
+        return {view.row.home or self._me for view in views}
+
+    def _is_namesake(self, job: JobId, source: NodeId, views: list[JobView]) -> bool:
+        """Return whether any results from `source` belong to another job than the recorded one."""
+        homes = self._homes(job, views)
+        return homes is not None and views[0].job == job and source not in homes
+
     def _may_remove(self, source: NodeId, views: list[JobView]) -> bool:
         """Return whether a node may have a job deleted here. Only the home knows better than a
         record that shows the job running.
@@ -221,23 +259,25 @@ class JobRemovals:
         return [Persist(_key(job, node), None) for job in ended]
 
     def _delete(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
+        results = self._forget_results(job, self._homes(job, views), now)
         effects: list[Effect] = []
-        for name in attempt_ids(job):
-            for row in islice(self._sink.by_job.get(name, {}).values(), 1):
-                self._remember(name, row.scheduler, None, now)
         for view in views:
             self._remember(view.job, view.row.home, view.row.deadline, now)
             effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
-        return [*effects, *self._sink.forget_attempts(job), Note("job-removed", {"job": job})]
+        return [*effects, *results, Note("job-removed", {"job": job})]
 
     def _delete_results(self, job: JobId, home: NodeId, now: Instant) -> list[Effect]:
         """Delete only one home's results, because another home's job may have the same id."""
-        effects: list[Effect] = []
-        for name in attempt_ids(job):
-            if forgotten := self._sink.forget_from(name, home):
-                self._remember(name, home, None, now)
-                effects += forgotten
+        effects = self._forget_results(job, {home}, now)
         return [*effects, Note("job-removed", {"job": job})] if effects else []
+
+    def _forget_results(self, job: JobId, homes: set[NodeId] | None, now: Instant) -> list[Effect]:
+        """Delete a job's results from these homes, or from all, and remember their attempts."""
+        for name in attempt_ids(job):
+            found = (row.scheduler for row in self._sink.by_job.get(name, {}).values())
+            if home := next((each for each in found if homes is None or each in homes), None):
+                self._remember(name, home, None, now)
+        return self._sink.forget_attempts(job, homes)
 
     def _remember(
         self, attempt: JobId, home: NodeId | None, deadline: Instant | None, now: Instant

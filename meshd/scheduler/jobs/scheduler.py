@@ -327,13 +327,16 @@ class Scheduler:
         return self.coordinator.store.jobs.get(job)
 
     def _has_ended(self, job: JobId) -> bool | None:
-        """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
+        """Return whether the latest attempt at a job has ended, or None if it is unknown here."""
         row = self._row_of(job)
         if row is not None and row.status is JobStatus.RUNNING:
             return False
-        rows = map(self._row_of, reversed(list(attempt_ids((row and row.retry_of) or job))))
-        latest = next((each for each in rows if each is not None), None)
-        return None if latest is None else latest.status is not JobStatus.RUNNING
+        for name in reversed(list(attempt_ids((row and row.retry_of) or job))):
+            if latest := self._row_of(name):
+                return latest.status is not JobStatus.RUNNING
+            if name in self.sink.by_job:  # Only other nodes guard this attempt.
+                break
+        return None
 
     def _row_of(self, job: JobId) -> JobRow | None:
         known = self._coordinated(job) or self.replicator.find(job)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 import msgspec
 
@@ -98,9 +98,10 @@ class Sink:
         attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
         return {shard: row for rows in attempts for shard, row in rows.items()}
 
-    def rows_of(self, job: JobId) -> list[ResultRow]:
-        """Return every stored result of all attempts at a job."""
-        return [row for name in attempt_ids(job) for row in self.by_job.get(name, {}).values()]
+    def rows_of(self, job: JobId, homes: Container[NodeId] | None = None) -> list[ResultRow]:
+        """Return the stored results of all attempts at a job, from these homes or else from any."""
+        rows = (row for name in attempt_ids(job) for row in self.by_job.get(name, {}).values())
+        return [row for row in rows if homes is None or row.scheduler in homes]
 
     def is_damaged(self, row: ResultRow) -> bool:
         """Return whether a blob of a result is damaged, and no fetch is replacing it."""
@@ -223,21 +224,26 @@ class Sink:
             effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
         return effects
 
-    def forget_from(self, job: JobId, home: NodeId) -> list[Effect]:
-        """Do as `forget` does, but only for the results of the job that `home` accepted."""
-        rows = self.by_job.get(job, {})
-        keys = [(job, shard) for shard, row in rows.items() if row.scheduler == home]
+    def forget_attempts(self, job: JobId, homes: Container[NodeId] | None = None) -> list[Effect]:
+        """Do as `forget` does for all attempts at a job.
+
+        Args:
+            homes: The nodes whose jobs are meant, or None for all. Jobs that different nodes have
+                accepted can share an id that has no tag.
+        """
+        names = dict.fromkeys(attempt_ids(job))
+        keys = [
+            (name, shard)
+            for name in names
+            for shard, row in self.by_job.get(name, {}).items()
+            if homes is None or row.scheduler in homes
+        ]
         effects = [effect for key in keys for effect in self._delete(key)]
-        for key, (scheduler, ready) in list(self.expected.items()) if keys else ():
-            if key[0] == job and (ready.home or scheduler) == home:
+        for key in [key for key in self.expected if key[0] in names]:
+            scheduler, ready = self.expected[key]
+            if homes is None or (ready.home or scheduler) in homes:
                 effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
         return effects
-
-    def forget_attempts(self, job: JobId) -> list[Effect]:
-        """Delete the results of all attempts at a job."""
-        known = {name for name, _ in self.expected}
-        names = [name for name in attempt_ids(job) if name in self.by_job or name in known]
-        return [effect for name in names for effect in self.forget(name)]
 
     def forget_damaged(self, job: JobId) -> list[Effect]:
         """Delete the damaged results of all attempts at a job, since they are being made again."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from meshd.core import JobForgotten, JobRetried, JobSubmitted
+from meshd.core import JobCancelled, JobForgotten, JobRetried, JobSubmitted
 from meshd.core.storage import Retention
 from meshd.scheduler.jobs import removals, result_retention
 from meshd.scheduler.jobs.removals import LATE_NS, REMOVAL_ROW
@@ -293,6 +293,53 @@ def test_a_removal_spares_the_results_of_another_home_with_the_same_id() -> None
     world.inject(world.host("a"), JobForgotten(job, everywhere=True))
     world.run_for(SECOND)
     assert {row.scheduler for row in sink.rows_of(job)} == {homes[1]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("removed_on", ["a", "c"])
+def test_the_record_of_a_job_does_not_cover_the_results_of_another_home(removed_on: str) -> None:
+    world = ring("abc")
+    job = submit_bare(world, "c", 1)
+    submit_bare(world, "a", 2)
+    sink = world.node("c").scheduler.sink
+    homes = {world.host(name).id for name in "ac"}
+    assert {row.scheduler for row in sink.rows_of(job)} == homes
+    world.inject(world.host("a"), JobCancelled(job))
+    world.run_for(SECOND)
+    world.inject(world.host(removed_on), JobForgotten(job, everywhere=True))
+    world.run_for(SECOND)
+    assert {row.scheduler for row in sink.rows_of(job)} == homes - {world.host(removed_on).id}
+    assert (world.node("c").scheduler.find(job) is None) is (removed_on == "c")
+
+
+def test_an_ended_attempt_says_nothing_about_the_results_of_a_later_one() -> None:
+    world = ring("ac")
+    job = submit_bare(world, "c", 1)
+    shards = tuple(ShardSpec(command=(str(number),), weight=1.0 + number) for number in range(3))
+    placement = PlacementSpec(nodes=(world.host("a").id,))
+    spec = JobSpec("job", "onnx", shards, world.host("c").id, placement=placement, guardians=1)
+    world.inject(world.host("a"), JobSubmitted(JobId(f"{job}~2"), msgspec.msgpack.encode(spec)))
+    sink = world.node("c").scheduler.sink
+    world.run_while(lambda: len(sink.by_job) < 2, world.now + MINUTE)
+    assert len(sink.rows_of(job)) == 2 and not sink.has_ended(job, world.now)
+
+
+def test_a_home_that_has_forgotten_a_job_knows_that_it_has_ended() -> None:
+    world = ring("a")
+    job = submit(world, "a", shards=(ShardSpec(command=("0",)), ShardSpec(weight=60.0)))
+    scheduler = world.node("a").scheduler
+    world.run_while(lambda: not scheduler.sink.rows, world.now + HOUR)
+    world.inject(world.host("a"), JobCancelled(job))
+    world.run_for(SECOND)
+    for key in [key for key in world.host("a").rows if job in key]:
+        if not key.startswith(RESULT_ROW):
+            del world.host("a").rows[key]
+    reboot(world)
+    scheduler = world.node("a").scheduler
+    assert (scheduler.find(job), len(scheduler.sink.rows)) == (None, 1)
+    assert not scheduler.removals.may_be_running(job, world.now)
+    scheduler.replicator.departed.add(job, world.now)
+    assert scheduler.removals.may_be_running(job, world.now)
 
 
 def test_a_sink_ignores_the_id_of_a_removed_job_only_for_a_while() -> None:

@@ -335,6 +335,15 @@ class JobOutput(msgspec.Struct):
     """
 
 
+class RemoveJobRequest(Request, frozen=True):
+    """The options for the removal of a job."""
+
+    force: bool = False
+    """Whether to delete incomplete results although this node cannot tell if their job has ended.
+    A job that is known to be running is still refused.
+    """
+
+
 class RemovedJob(msgspec.Struct):
     """A job that has been deleted with its results."""
 
