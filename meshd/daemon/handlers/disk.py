@@ -7,7 +7,7 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeAlias, get_args
+from typing import NamedTuple, get_args
 
 import trio
 
@@ -19,11 +19,9 @@ from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.lost_store import STORE
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER
 from meshd.host.workers.pool import COMPILED_FOLDER
-from meshd.scheduler.jobs.identity import untagged
-from protocols.types import Cid
-
-_Purpose: TypeAlias = tuple[PartKind, str]
-"""The kind of a part, and the name of its job or ""."""
+from meshd.scheduler.jobs.identity import is_task, untagged
+from protocols.children import CHILD_MARK
+from protocols.types import Cid, JobId
 
 _ADVICE: dict[PartKind, str] = {
     "files": "meshd file rm PATTERN",
@@ -41,6 +39,16 @@ _ADVICE: dict[PartKind, str] = {
     "other": "",
 }
 """The advice that frees each kind of part, with a place for the name of its job."""
+
+
+class _Purpose(NamedTuple):
+    """The reason why a file is in the home."""
+
+    kind: PartKind
+    name: str = ""
+    """The job to which the file belongs, if it is a result."""
+    advice: str = ""
+    """The advice that replaces the usual one for this kind, if any."""
 
 
 class DiskApi:
@@ -73,19 +81,27 @@ class DiskApi:
     def _references(self) -> Iterator[tuple[_Purpose, Iterable[Cid]]]:
         """Yield the blobs of each purpose. A blob counts for the first purpose that has it."""
         node = self._context.node
-        yield ("files", ""), (file.cid for file in node.files.view())
+        yield _Purpose("files"), (file.cid for file in node.files.view())
         for name, job in node.standing.jobs.items():
             cids = (cid for result in job.unreleased for cid in result.outcome.cids)
-            yield ("standing-results", name), cids
+            yield _Purpose("standing-results", name), cids
         for duty in node.standing_member.view():
             cids = (cid for result in duty.results for cid in result.cids)
-            yield ("uncollected-results", untagged(duty.row.order.job)), cids
-        for (attempt, _), row in node.scheduler.sink.rows.items():
-            yield ("job-results", untagged(attempt.partition("~")[0])), row.cids
-        yield ("kept", ""), node.blobs.pins.kept()
+            yield _Purpose("uncollected-results", untagged(duty.row.order.job)), cids
+        for attempt, rows in node.scheduler.sink.by_job.items():
+            yield self._results_purpose(attempt), (cid for row in rows.values() for cid in row.cids)
+        yield _Purpose("kept"), node.blobs.pins.kept()
         blobs = self._context.blobs.view()
-        yield ("programs-and-inputs", ""), (cid for cid, _, is_pinned in blobs if is_pinned)
-        yield ("cache", ""), (cid for cid, _, _ in blobs)
+        yield _Purpose("programs-and-inputs"), (cid for cid, _, is_pinned in blobs if is_pinned)
+        yield _Purpose("cache"), (cid for cid, _, _ in blobs)
+
+    def _results_purpose(self, attempt: JobId) -> _Purpose:
+        """Return the purpose of an attempt's results. `meshd job rm` refuses managed jobs."""
+        if CHILD_MARK in attempt or is_task(attempt):
+            return _Purpose("job-results", attempt, "freed by the job that started it")
+        if self._context.node.scheduler.sink.is_managed(attempt):
+            return _Purpose("job-results", attempt, "kept as the state of its service")
+        return _Purpose("job-results", untagged(attempt.partition("~")[0]))
 
 
 def _measure(home: Path, blobs: str, owners: Mapping[str, _Purpose]) -> list[DiskPart]:
@@ -99,9 +115,9 @@ def _measure(home: Path, blobs: str, owners: Mapping[str, _Purpose]) -> list[Dis
                 continue
             linked.add((status.st_dev, status.st_ino))
         if status.st_blocks or (names and names[-1] in owners):
-            kind, name = purpose = _purpose_of(names, blobs, owners)
+            kind, name, advice = purpose = _purpose_of(names, blobs, owners)
             if purpose not in parts:
-                parts[purpose] = DiskPart(kind, name, 0, 0, _ADVICE[kind].format(name))
+                parts[purpose] = DiskPart(kind, name, 0, 0, advice or _ADVICE[kind].format(name))
             parts[purpose].count += not is_folder
             parts[purpose].bytes += status.st_blocks * 512
     kinds = get_args(PartKind)
@@ -125,13 +141,14 @@ def _walk(home: str) -> Iterator[tuple[tuple[str, ...], os.stat_result]]:
 def _purpose_of(names: tuple[str, ...], blobs: str, owners: Mapping[str, _Purpose]) -> _Purpose:
     top = names[0] if names else ""
     if top == blobs and len(names) > 2 and names[1] == PARTIAL_FOLDER:
-        return "transfers", ""
+        return _Purpose("transfers")
     if top == blobs and len(names) == 2:
-        return owners.get(names[1], ("database" if ".sqlite" in names[1] else "other", ""))
+        return owners.get(names[1], _Purpose("database" if ".sqlite" in names[1] else "other"))
     prefixes: dict[str, PartKind] = {
         STORE: "database",
         ENVIRONMENTS_FOLDER: "environments",
         COMPILED_FOLDER: "compiled",
         LOG: "logs",
     }
-    return next((kind for start, kind in prefixes.items() if top.startswith(start)), "other"), ""
+    kinds = (kind for start, kind in prefixes.items() if top.startswith(start))
+    return _Purpose(next(kinds, "other"))

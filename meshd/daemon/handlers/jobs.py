@@ -7,7 +7,7 @@ import re
 import secrets
 from base64 import b64encode
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
+from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import (
@@ -338,25 +339,48 @@ class JobsApi:
         return self._outputs(job, *find_results(self._context, job), request)
 
     async def verified_result(self, job: str, request: ResultRequest) -> list[JobOutput]:
-        """Return a job's outputs as `result` does, after replacing damaged ones where possible."""
-        await self._await_repairs(find_results(self._context, job)[0])
-        return self.result(job, request)
+        """Return a job's outputs as `result` does, after replacing damaged ones where possible.
 
-    async def _await_repairs(self, identity: JobId) -> None:
-        """Verify a job's results, and give the node some time to replace the damaged ones."""
+        Raises:
+            MeshError: As `result` does, or "store-failed" if an output cannot be read at present.
+                A request for partial results gets such an output as missing instead.
+        """
+        unreadable = await self._await_repairs(find_results(self._context, job)[0])
+        outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
+        if unreadable and request.partial == "no":
+            shards = sorted(unreadable)
+            message = f"{_result_phrase(shards, job)} is stored but unreadable: "
+            message += f"{unreadable[shards[0]].message}, or use --partial for the other shards"
+            raise MeshError(unreadable[shards[0]].code, message)
+        return outputs
+
+    async def _await_repairs(self, identity: JobId) -> dict[int, BlobUnreadable]:
+        """Verify a job's results, and give the node some time to replace the damaged ones.
+
+        Returns:
+            The error for each shard whose result could not be read, and so may well be intact.
+        """
         blobs = self._context.blobs
         node = self._context.node
-        cids = [
-            cid for row in self._scheduler.sink.results_of(identity).values() for cid in row.cids
-        ]
-        damaged = await trio.to_thread.run_sync(lambda: [c for c in cids if not blobs.verify(c)])
+        rows = self._scheduler.sink.results_of(identity)
+        damaged: list[Cid] = []
+        unreadable: dict[int, BlobUnreadable] = {}
+
+        def verify() -> None:
+            for shard, row in rows.items():
+                try:
+                    damaged.extend(cid for cid in row.cids if not blobs.verify(cid))
+                except BlobUnreadable as error:
+                    unreadable[shard] = error
 
         def is_settled(cid: Cid) -> bool:
             is_back = cid in node.blobs.pins and blobs.has(cid)
             return is_back or node.blobs.repairs.is_beyond_repair(cid)
 
+        await trio.to_thread.run_sync(verify)
         if damaged:
             await self._driver.wait_until(lambda: all(map(is_settled, damaged)), REPAIR_S)
+        return unreadable
 
     def _sound_results(
         self, name: str, identity: JobId, request: ResultRequest
@@ -366,18 +390,22 @@ class JobsApi:
         lost = self._context.node.blobs.pins.lost
         damaged = sorted(shard for shard, row in rows.items() if any(c in lost for c in row.cids))
         if damaged and request.partial == "no":
-            more = f" (and {len(damaged) - 1} more)" * (len(damaged) > 1)
             advice = "it is being fetched again, so ask again later"
             if self._scheduler.sink.damaged_shards(identity):
                 is_own = self._scheduler.removals.is_in_charge(identity)
                 remedy = f"`meshd job retry {name}`" if is_own else "a new submission"
                 advice = f"{remedy} makes it again, and --partial gives the other shards"
-            message = f"the result of shard {damaged[0]}{more} of {name} was damaged on this disk"
+            message = f"{_result_phrase(damaged, name)} was damaged on this disk"
             raise MeshError(DAMAGED, f"{message}; {advice}")
         return {shard: row for shard, row in rows.items() if shard not in damaged}
 
     def _outputs(
-        self, job: str, identity: JobId, view: JobView | None, request: ResultRequest
+        self,
+        job: str,
+        identity: JobId,
+        view: JobView | None,
+        request: ResultRequest,
+        unreadable: Collection[int] = (),
     ) -> list[JobOutput]:
         name = given_id(view) if view else job
         if view is not None and view.sink != self._context.me:
@@ -409,7 +437,7 @@ class JobsApi:
             kinds |= {shard: row.kind for shard, row in outputs.items()}
         return [
             self._output(shard, row, kind, request)
-            if (row := outputs.get(shard))
+            if (row := outputs.get(shard)) and shard not in unreadable
             else JobOutput(shard, "", None, kind)
             for shard, kind in sorted(kinds.items())
         ]
@@ -421,8 +449,9 @@ class JobsApi:
         output = JobOutput(shard, cid, self._context.blobs.size(cid), kind)
         output.files_cid = None if row.out_files is None else next(iter(row.out_files), "")
         is_wanted = request.data == "yes" and (output.bytes or 0) <= INLINE_OUTPUT_BYTES_MAX
-        if is_wanted and (data := self._context.blobs.get(cid)) is not None:
-            output.data = b64encode(data).decode()
+        with suppress(BlobUnreadable):  # The client then downloads it, and is told if that fails.
+            if is_wanted and (data := self._context.blobs.get(cid)) is not None:
+                output.data = b64encode(data).decode()
         return output
 
     # --- streams --------------------------------------------------------------------------------
@@ -686,6 +715,12 @@ def _run(row: JobRow, number: int | None) -> tuple[int | None, bool]:
     if number is None or number < size:
         return number, False
     return row.copies[number - size], True
+
+
+def _result_phrase(shards: list[int], job: str) -> str:
+    """Name the result of the first of some shards, and count the others."""
+    more = f" (and {len(shards) - 1} more)" * (len(shards) > 1)
+    return f"the result of shard {shards[0]}{more} of {job}"
 
 
 def _ended(view: JobView) -> str:
