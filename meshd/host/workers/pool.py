@@ -11,6 +11,7 @@ codes:
 "out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
 "blob-damaged", "environment-failed", "bad-image", "image-too-large", "executor-full" or "crashed".
 If the output cannot be stored, the code is "store-full", "store-failed" or "blob-too-large".
+If the files of earlier stages do not fit on the disk, it is "disk-full".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.

@@ -49,8 +49,8 @@ DELIVERIES_MAX = 3
 FAILURES_MAX = 1 + RETRIES
 """Default number of failed runs of one shard, on any nodes, after which the shard is given up."""
 
-NO_ROOM = ("store-full", "disk-full", "blob-too-large")
-"""The error codes which mean that a node had no room for one of a shard's blobs."""
+NOT_STORED = (*setbacks.FULL, "blob-too-large")
+"""The error codes which mean that a node could not store one of a shard's blobs."""
 
 
 class Leases(LeaseGrants):
@@ -248,7 +248,7 @@ class Leases(LeaseGrants):
             job.watches[shard].avoid(self._legacy_nodes_to_avoid(row.holder), now)
         if cid := self.damage.cause_of(job, shard, code, message):
             return self._on_damaged(job, shard, cid, code, now)
-        if row.holder is not None and self._waits_for_room(job, shard, code, message):
+        if row.holder is not None and _waits_for_room(job, shard, code):
             delay_ns = setbacks.FULL_BACKOFF.delay_ns(job.watches[shard].full_count)
             job.on_holder_full(shard, row.holder, code, now + delay_ns)
             return self.reclaim(job, shard, code, now)
@@ -287,13 +287,6 @@ class Leases(LeaseGrants):
             return self.give_up(job, job.shard_of(number), code, row.message, now)
         job.fail(code)
         return [self._store.keep_shard(job, number)]
-
-    def _waits_for_room(self, job: ActiveJob, number: int, code: str, message: str) -> bool:
-        """Return whether a run has failed for lack of room, which no passed files explain."""
-        if code == setbacks.STORE_FAILED:
-            return job.watches[number].full_count < setbacks.STORE_FAILURES_MAX
-        is_passed = self._is_caused_by_passed_files(job, number, code, message)
-        return code in setbacks.FULL and not is_passed
 
     def _on_damaged(
         self, job: ActiveJob, number: int, cid: Cid, code: str, now: Instant
@@ -352,15 +345,16 @@ class Leases(LeaseGrants):
     def _is_caused_by_passed_files(
         self, job: ActiveJob, number: int, code: str, message: str
     ) -> bool:
-        """Return whether a run may have failed only because earlier stages pass files to it.
+        """Return whether a run has failed because the files of an earlier stage did not arrive.
 
-        Files whose holder is suspected do not count, because they will be made again.
+        Files whose holder is suspected do not count, because they will be made again. Neither does
+        a lack of room, because a result must not depend on how full a disk is.
         """
         passed = offers.passed_files(job, number) or ()
         rows = (job.result_of(each.shard) for each in passed if message == f"blob {each.archive}")
         suspects = self._router.directory.suspects
         is_unfetched = any(row and row.holder not in suspects for row in rows)
-        return is_unfetched or (bool(passed) and code in NO_ROOM)
+        return is_unfetched and code not in NOT_STORED
 
     def _on_passing_failed(
         self, job: ActiveJob, number: int, code: str, now: Instant
@@ -474,6 +468,13 @@ class Leases(LeaseGrants):
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
+
+
+def _waits_for_room(job: ActiveJob, number: int, code: str) -> bool:
+    """Return whether a run has failed for a lack of room that is to be waited out."""
+    if code == setbacks.STORE_FAILED:
+        return job.watches[number].full_count < setbacks.STORE_FAILURES_MAX
+    return code in setbacks.FULL
 
 
 def _is_needed(job: ActiveJob, number: int) -> bool:

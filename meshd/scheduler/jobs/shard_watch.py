@@ -49,7 +49,7 @@ class ShardWatch:
     input_failures: int = 0
     """Number of attempts that failed because another shard's output could not be fetched."""
     passing_failures: int = 0
-    """Number of attempts that failed because the files of earlier stages did not arrive or fit."""
+    """Number of attempts that failed because the files of earlier stages did not arrive."""
     full: tuple[NodeId, str] | None = None
     """The node that last had no room for the shard or for its result, with its error code."""
     full_count: int = 0

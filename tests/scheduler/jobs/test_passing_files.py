@@ -125,12 +125,9 @@ def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
     assert offering.passed_files(job, 2) is None
 
 
-@pytest.mark.parametrize(
-    ("code", "message"),
-    [("fetch-timeout", f"blob {FILES}"), ("store-full", "its output")],
-    ids=["unfetched", "no-room"],
-)
-def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry(code, message):
+def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry():
+    code = "fetch-timeout"
+    message = f"blob {FILES}"
     harness = mesh(B, C, D)
     harness.submit(shards=CHAIN, retries=0)
     ((_, offer),), _ = finish(harness, 0)
@@ -140,6 +137,27 @@ def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry(
         ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
     assert (offer.shard, offer.passed, harness.row(1).failures) == (1, None, 0)
     assert f"discarded, because of {code}" in log_of(harness)
+
+
+@pytest.mark.parametrize("message", [f"blob {FILES}", "its output"], ids=["files", "output"])
+@pytest.mark.parametrize("code", ["store-full", "disk-full"])
+def test_a_shard_waits_for_room_and_keeps_its_passed_files(code, message):
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN, retries=0)
+    finish(harness, 0)
+    job = harness.coordinator.store.jobs[J]
+    for _ in range(offering.PASSING_FAILURES_MAX):
+        finish(harness, 1, code=code, message=message, output=None)
+    assert offering.passed_files(job, 1) and "discarded" not in log_of(harness)
+    assert (job.lack_of_room[1], harness.row(1).failures) == (code, 0)
+
+
+def test_passed_files_that_can_never_fit_count_as_a_failure():
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN)
+    finish(harness, 0)
+    finish(harness, 1, code="blob-too-large", message=f"blob {FILES}", output=None)
+    assert (harness.row(1).failures, harness.row(1).code) == (1, "blob-too-large")
 
 
 def test_placement_knows_the_sizes_of_an_output_and_its_files_without_a_declaration():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 import stat
@@ -16,6 +17,7 @@ from meshd.core import RunShard
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.shard_blobs import ShardBlobs
+from protocols.errors import MeshError
 
 RUN_FOLDER = "run"
 """Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
@@ -132,6 +134,9 @@ class RunFolder:
 
         Returns:
             The reason why the files are left out, or "" if they are in place.
+
+        Raises:
+            MeshError: "disk-full" if the disk has no room for the files.
         """
         if not shard.passed_files:
             return ""
@@ -143,7 +148,11 @@ class RunFolder:
                     size = os.fstat(source.fileno()).st_size
                     unpack(source, self.work / PASSED_FOLDER / name, bytes_max=size)
         except ArchiveError as error:
-            raise_if_passing(error.__context__)
+            cause = error.__context__
+            raise_if_passing(cause)
+            if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
+                message = f"no room for the files of earlier stages: {error.message}"
+                raise MeshError("disk-full", message) from error
             shutil.rmtree(self.work / PASSED_FOLDER, ignore_errors=True)
             return f"they cannot be unpacked: {error.message}"
         return ""

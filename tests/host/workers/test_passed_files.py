@@ -1,0 +1,35 @@
+"""Tests of the unpacking of the files that earlier stages pass to a shard."""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import tarfile
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from meshd.host.workers.child.run_folder import RunFolder
+from protocols.errors import MeshError
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
+def test_a_full_disk_fails_the_run_instead_of_leaving_the_files_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    def refuse(*arguments: object, **options: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    path = tmp_path / "files.tar"
+    with tarfile.open(path, "w") as archive:
+        archive.addfile(tarfile.TarInfo("mask.png"), io.BytesIO())
+    shard = SimpleNamespace(passed_files=(("shard-0000", "archive"),))
+    files = SimpleNamespace(read=lambda name: name.open("rb"))
+    blobs = SimpleNamespace(files=files, paths={"archive": path})
+    folder = RunFolder(tmp_path / "run")
+    monkeypatch.setattr(Path, "mkdir", refuse)
+    with pytest.raises(MeshError, match="files of earlier stages") as raised:
+        folder.unpack_passed(shard, blobs, ())
+    assert raised.value.code == "disk-full"
