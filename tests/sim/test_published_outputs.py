@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from meshd.core import JobCancelled, Note, StandingJobWanted
+from meshd.core import FileRemoved, JobCancelled, Note, StandingJobWanted
 from meshd.network.files import published
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
@@ -138,6 +138,32 @@ def test_a_node_at_its_limit_of_files_leaves_the_shard_to_another(monkeypatch):
     world.run_for(MINUTE)
     assert (world.job(alone).row.code, world.job(either).row.code) == ("files-full", "")
     assert holders(world) == {"b": [None], "c": [FIRST_COPY]}
+
+
+@pytest.mark.parametrize("is_gone_at_start", [False, True])
+@pytest.mark.parametrize("lost", [FIRST_COPY, SECOND_COPY])
+def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_start):
+    world = mesh()
+    submit(world, "b", publish_copies=2)
+    world.run_for(10 * SECOND)
+    before = holders(world)
+    (name,) = (name for name, copies in before.items() if copies == [lost])
+    (file,) = own(world, name).values()
+    store = world.host(name).blobs
+    world.kill(name)
+    if is_gone_at_start:
+        store.release(file.cid)
+    world.restart(name)
+    if not is_gone_at_start:
+        world.run_for(10 * SECOND)
+        store.flip(file.cid, 0)
+        assert not store.verify(file.cid)
+    world.run_for(2 * MINUTE)
+    assert holders(world) == before and store.verify(file.cid)
+    assert_settled(world)
+    world.inject(world.host(name), FileRemoved(file.name))
+    world.run_for(SECOND)
+    assert not any(file.name in key for key in world.host(name).rows)
 
 
 @pytest.mark.parametrize("lost", [FIRST_COPY, SECOND_COPY])

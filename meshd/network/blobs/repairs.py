@@ -8,10 +8,13 @@ from meshd.core import BlobWanted, Effect
 from meshd.network.blobs.choice import Reach, SourceCosts
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.router import Router
-from protocols.types import SECOND, Cid, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Instant, NodeId
 
 REPAIR_NS = 30 * SECOND
 """Idle timeout of the fetch that replaces a damaged blob."""
+
+RESTART_REPAIR_NS = MINUTE
+"""Idle timeout of the fetch of a blob that is gone at the start, when no link is up yet."""
 
 
 class Repairs:
@@ -43,8 +46,22 @@ class Repairs:
 
     def request(self, cid: Cid, holders: Iterable[NodeId | None], now: Instant) -> list[Effect]:
         """Return the request to repair a damaged blob, unless none of `holders` has a route."""
-        nodes = [node for node in dict.fromkeys(holders) if node is not None and node != self._me]
+        nodes = self._others(holders)
         nodes = [node for node in nodes if self._costs.reach(node, now) != Reach.NO_ROUTE]
         if not nodes or cid not in self.pins.lost:
             return []
         return [BlobWanted(cid, nodes[0], REPAIR_NS, others=tuple(nodes[1:]), repairs=True)]
+
+    def request_at_start(self, cid: Cid, holders: Iterable[NodeId | None]) -> list[Effect]:
+        """Return the request to repair a blob that is gone when the node starts.
+
+        No holder has a route at that moment, so the fetch waits for one.
+        """
+        nodes = self._others(holders)
+        if not nodes:
+            return []
+        others = tuple(nodes[1:])
+        return [BlobWanted(cid, nodes[0], RESTART_REPAIR_NS, others=others, repairs=True)]
+
+    def _others(self, holders: Iterable[NodeId | None]) -> list[NodeId]:
+        return [node for node in dict.fromkeys(holders) if node is not None and node != self._me]

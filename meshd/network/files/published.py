@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Collection, Iterable, Mapping
 from itertools import islice, takewhile
 from typing import Literal, NamedTuple
@@ -42,6 +42,9 @@ FILE_ROW = "file/"
 ORIGINAL_ROW = "original/"
 """Key prefix of the stored row of an `Original`. The name of its published file follows."""
 
+HOLDER_ROW = "other-holder/"
+"""Key prefix of the row that names the node with an output's other copy. The name follows."""
+
 original_rows = msgspec.msgpack.Decoder(Original)
 """The decoder of an `Original`'s stored row."""
 
@@ -78,7 +81,7 @@ class PublishedFiles:
     All of its times are on the steady clock, so a step of the mission clock removes no file.
 
     Args:
-        blobs: The node's blobs, which this machine only reads.
+        blobs: The node's blobs, which also count the references to those that are gone.
         store_bytes: The capacity of the node's blob store, or 0 if it has no limit.
         retention: The limits beyond which the oldest files are removed. Only a retention with a
             size makes room for a new file.
@@ -111,8 +114,8 @@ class PublishedFiles:
         """The time up to which a follower may know this node's files."""
         self._damaged: OrderedDict[Cid, Instant] = OrderedDict()
         """The time until which each damaged blob may be stored again, earliest first."""
-        self._unpinned: Counter[Cid] = Counter()
-        """The number of files that hold no reference, for each blob that was gone at the start."""
+        self._other_holders: dict[str, NodeId] = {}
+        """The node with the other copy of each output that has two, by the file's name."""
         self._review_at: Instant | None = None
         """The time of the node's start, until the retention has been applied after it."""
 
@@ -159,7 +162,8 @@ class PublishedFiles:
         steady = self._router.steady.read(now)
         match event:
             case BlobStored(cid=cid):
-                return self._on_repaired(cid) if cid in self._damaged else []
+                self._damaged.pop(cid, None)
+                return []
             case FilePublished():
                 return self._publish(event, now)
             case FileRemoved(name=name):
@@ -171,7 +175,7 @@ class PublishedFiles:
             case BlobDamaged(cid=cid):
                 if self.count or self._originals:
                     self._await_repair(cid, steady)
-                return []
+                return self._blobs.repairs.request(cid, self._holders_of(cid), now)
             case Started():
                 return self._restore(event, steady)
             case _:
@@ -194,14 +198,20 @@ class PublishedFiles:
         for key, value in started.rows:
             if key.startswith(ORIGINAL_ROW):
                 self._originals[key.removeprefix(ORIGINAL_ROW)] = original_rows.decode(value)
+            elif key.startswith(HOLDER_ROW):
+                self._other_holders[key.removeprefix(HOLDER_ROW)] = NodeId(value.decode())
         effects: list[Effect] = []
+        for name in [name for name in self._other_holders if self.get(name) is None]:
+            effects += self._set_other_holder(name, None)  # Release 0.4.0 has removed the file.
         for file in self.view():
             self._stamp = self._reported = file.published_at
             if file.cid in self._blobs.pins:
                 effects.append(BlobWanted(file.cid, self._me, 0))
             else:
-                self._unpinned[file.cid] += 1
+                self._blobs.pins.add_lost(file.cid)
                 self._await_repair(file.cid, steady)
+                holder = self._other_holders.get(file.name)
+                effects += self._blobs.repairs.request_at_start(file.cid, [holder])
         # The retention waits for a timer, by which the other machines have pinned their blobs.
         self._review_at = steady if self.retention and self.count else None
         return effects
@@ -273,7 +283,8 @@ class PublishedFiles:
         if event.original is not msgspec.UNSET:
             effects.append(self._record(name, event.original))
         if not is_new:
-            return effects + self._on_repaired(event.cid)
+            self._damaged.pop(event.cid, None)
+            return effects
         file = self._stamped(event, None, now)
         return [*effects, *self._put(file, now), FileAdded(file)]
 
@@ -284,9 +295,15 @@ class PublishedFiles:
             effects += [BlobWanted(event.cid, self._me, 0), BlobUnwanted(event.cid)]
         return effects
 
-    def put_output(self, file: OutputFile, copy: Literal[1, 2], now: Instant) -> list[Effect]:
-        """Publish a stored output of a job. The caller signals `FileAdded` once it is final."""
-        return self._put(self._stamped(file, copy, now), now)
+    def put_output(
+        self, file: OutputFile, copy: Literal[1, 2], now: Instant, other: NodeId | None = None
+    ) -> list[Effect]:
+        """Publish a stored output of a job. The caller signals `FileAdded` once it is final.
+
+        Args:
+            other: The node that keeps the file's other copy, from which this one can be repaired.
+        """
+        return self._put(self._stamped(file, copy, now), now, other)
 
     def _stamped(
         self, file: FilePublished | OutputFile, copy: Literal[1, 2] | None, now: Instant
@@ -295,14 +312,15 @@ class PublishedFiles:
         dated_at = now if abs(now - stamp) >= SECOND else None
         return PublishedFile(file.name, file.cid, file.size, stamp, copy, dated_at)
 
-    def _put(self, file: PublishedFile, now: Instant) -> list[Effect]:
+    def _put(self, file: PublishedFile, now: Instant, other: NodeId | None = None) -> list[Effect]:
         """Add a file. Its blob is pinned first, since a file that it displaces may share it."""
         steady = self._router.steady.read(now)
         earlier = self.get(file.name)
         effects: list[Effect] = [BlobWanted(file.cid, self._me, 0), self._table.put(file)]
         if earlier is not None:
             self._bury(earlier, steady)
-            effects += self._unpin(earlier.cid)
+            effects.append(BlobUnwanted(earlier.cid))
+        effects += self._set_other_holder(file.name, other)
         return effects + self._make_room(file.name, None, steady)
 
     def _remove(self, name: str, steady: Instant) -> list[Effect]:
@@ -310,13 +328,14 @@ class PublishedFiles:
         if file is None:
             return []
         self._bury(file, steady)
-        return [self._table.remove(name), *self._unpin(file.cid)]
+        forgotten = self._set_other_holder(name, None)
+        return [self._table.remove(name), *forgotten, BlobUnwanted(file.cid)]
 
-    def _unpin(self, cid: Cid) -> list[Effect]:
-        if not self._unpinned[cid]:
-            return [BlobUnwanted(cid)]
-        self._unpinned[cid] -= 1
-        return []
+    def _set_other_holder(self, name: str, node: NodeId | None) -> list[Effect]:
+        if node is not None:
+            self._other_holders[name] = node
+            return [Persist(HOLDER_ROW + name, node.encode())]
+        return [Persist(HOLDER_ROW + name, None)] if self._other_holders.pop(name, None) else []
 
     def _record(self, name: str, original: Original | None) -> Persist:
         if original is None:
@@ -335,10 +354,10 @@ class PublishedFiles:
         self._damaged[cid] = steady + self._router.pace.stretch(REPAIR_WAIT_NS)
         self._damaged.move_to_end(cid)
 
-    def _on_repaired(self, cid: Cid) -> list[Effect]:
-        """Stop waiting for a blob. The references from before its damage pin it again."""
-        self._damaged.pop(cid, None)
-        return [BlobWanted(cid, self._me, 0)] * self._unpinned.pop(cid, 0)
+    def _holders_of(self, cid: Cid) -> list[NodeId]:
+        """Return the nodes that keep the other copies of the outputs with this content."""
+        files = self._table.files
+        return [node for name, node in self._other_holders.items() if files[name].cid == cid]
 
     def _drop_unrepaired(self, steady: Instant) -> list[Effect]:
         """Drop the files whose blobs have not come back in time, and are not being fetched."""
@@ -346,7 +365,7 @@ class PublishedFiles:
         lost: set[Cid] = set()
         for cid, _ in list(takewhile(lambda each: each[1] <= steady, self._damaged.items())):
             if cid in self._blobs.pins:
-                effects += self._on_repaired(cid)
+                del self._damaged[cid]
             elif self._blobs.progress(cid) is not None:
                 self._await_repair(cid, steady)
             else:
@@ -355,7 +374,6 @@ class PublishedFiles:
             effects += self._drop(file, steady)
         for cid in sorted(lost):
             del self._damaged[cid]
-            self._unpinned.pop(cid, None)
         return effects
 
     def _drop(self, file: PublishedFile, steady: Instant) -> list[Effect]:

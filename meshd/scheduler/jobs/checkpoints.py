@@ -26,7 +26,7 @@ from protocols.job import CheckpointSaved, CheckpointStored
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
-"""Timeout for fetching a checkpoint from the node that saved it."""
+"""Timeout for fetching a checkpoint from the node that saved it, or from a guardian."""
 
 
 class Checkpoints:
@@ -137,7 +137,8 @@ class Checkpoints:
         return [BlobUnwanted(row.saved)]
 
     def restore(self, job: ActiveJob) -> list[Effect]:
-        """Pin a job's checkpoints in the local blob store again after a restart."""
-        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
+        """Pin a job's checkpoints after a restart, and fetch lost ones from its guardians."""
+        guardians = self._replicator.members_of(job.name) if self._replicator else ()
+        source, *others = [node for node in guardians if node != self._me] or [self._me]
         saved = (row.saved for row in job.shards if row.saved is not None)
-        return [BlobWanted(cid, self._me, lifetime_ns) for cid in saved]
+        return [BlobWanted(cid, source, FETCH_NS, others=tuple(others)) for cid in saved]

@@ -275,7 +275,7 @@ class Publications:
         elif not made.is_published:
             made.is_published = True
             publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, ())
-            effects = self._publish(publication, made.files, now)
+            effects = self._publish(publication, made.files, made.second, now)
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
 
@@ -359,7 +359,7 @@ class Publications:
             publication = UnsettledOutputs(
                 request.outputs, request.page, request.guardians, kept_at, ()
             )
-            effects = self._publish(publication, request.files, now)
+            effects = self._publish(publication, request.files, maker, now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
         return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
 
@@ -379,9 +379,17 @@ class Publications:
     # --- publications in doubt ------------------------------------------------------------------
 
     def _publish(
-        self, publication: UnsettledOutputs, files: tuple[OutputFile, ...], now: Instant
+        self,
+        publication: UnsettledOutputs,
+        files: tuple[OutputFile, ...],
+        other: NodeId | None,
+        now: Instant,
     ) -> list[Effect]:
-        """Publish files, in place of those of an earlier run of the shard that are in doubt."""
+        """Publish files, in place of those of an earlier run of the shard that are in doubt.
+
+        Args:
+            other: The node that keeps their other copy, if they have two.
+        """
         key = (publication.outputs, publication.page)
         is_maker = publication.outputs.maker == self._me
         names = {file.name for file in files}
@@ -390,7 +398,9 @@ class Publications:
             stale = self._end_doubt(key)
             effects += [FileRemoved(file.name) for file in stale if file.name not in names]
         for file in files:
-            effects += self._files.put_output(file, FIRST_COPY if is_maker else SECOND_COPY, now)
+            effects += self._files.put_output(
+                file, FIRST_COPY if is_maker else SECOND_COPY, now, other
+            )
             self._router.blob_holders.add(file.cid, self._me)
         published = tuple(filter(None, (self._files.get(file.name) for file in files)))
         publication = msgspec.structs.replace(publication, files=published)

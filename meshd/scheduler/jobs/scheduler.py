@@ -428,6 +428,7 @@ class Scheduler:
         results = [*self.sink.restore(rows, self._me), *self.retention.restore(rows, now)]
         self.removals.restore(rows, now)
         effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
+        effects += self._repair_restored_results()
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
     def _on_capacity_changed(
@@ -513,6 +514,19 @@ class Scheduler:
             view = self.find(name)
             holders += [row.holder for row in view.rows[shard : shard + 1]] if view else []
         return self._repairs.request(cid, holders, now) if self._repairs else []
+
+    def _repair_restored_results(self) -> list[Effect]:
+        """Request each result that is gone at the start from the node that made it."""
+        if self._repairs is None:
+            return []
+        effects: list[Effect] = []
+        for name, results in self.sink.damaged_results().items():
+            view = self.find(name)
+            for shard, result in results.items():
+                makers = [row.holder for row in view.rows[shard : shard + 1]] if view else []
+                for cid in filter(self._repairs.is_beyond_repair, result.cids):
+                    effects += self._repairs.request_at_start(cid, makers)
+        return effects
 
     def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
         """Handle the sink's messages to this same node immediately, instead of sending them.

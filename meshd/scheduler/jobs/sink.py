@@ -159,6 +159,14 @@ class Sink:
                         self._damaged[JobId(job), int(shard)] = None
         return effects
 
+    def damaged_results(self) -> dict[JobId, dict[int, ResultRow]]:
+        """Return the results that are damaged beyond repair, by job and then by shard."""
+        jobs: dict[JobId, dict[int, ResultRow]] = {}
+        for job, shard in self._damaged:
+            if self.is_damaged(row := self.rows[job, shard]):
+                jobs.setdefault(job, {})[shard] = row
+        return jobs
+
     def date_results(self, now: Instant) -> list[Effect]:
         """Give the present time to one result of each job whose results have none."""
         effects: list[Effect] = []

@@ -177,6 +177,36 @@ def test_a_damaged_result_is_fetched_again_from_the_node_that_made_it() -> None:
     assert world.node("a").blobs.pins.counts[output] == 1
 
 
+def reboot_without(world: World, cid: Cid) -> None:
+    world.kill("a")
+    world.host("a").blobs.release(cid)
+    assert world.host("a").blobs.size(cid) is None
+    world.restart("a")
+
+
+def test_a_result_that_is_gone_at_the_start_is_fetched_from_the_node_that_made_it() -> None:
+    world = ring("ab")
+    world.host("b").blobs.keeps_released = True
+    output = run_until_finished(world, submit(world, "b"))
+    world.run_for(10 * SECOND)
+    reboot_without(world, output)
+    world.run_for(20 * SECOND)
+    assert world.node("a").blobs.pins.counts.get(output) == 1
+
+
+def test_a_checkpoint_that_is_gone_at_the_start_is_fetched_from_a_guardian() -> None:
+    world = ring("abc")
+    limits = Limits(wall_s=10_000.0, checkpoint_s=30.0)
+    job = submit(world, "b", estimate_s=70.0, limits=limits)
+    world.run_for(35 * SECOND)
+    saved = view(world, job).rows[0].saved
+    assert saved is not None
+    reboot_without(world, saved)
+    world.run_for(10 * SECOND)
+    assert saved in world.node("a").blobs.pins
+    assert_completed_at_no_cost(world, job)
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_retry_makes_a_damaged_result_of_a_completed_job_again(restarts: bool) -> None:
     world = ring("ab")
