@@ -97,7 +97,9 @@ class MemoryBlobStore:
         cid = cid_of_compacted(blob)
         self._drop_partial(cid)
         if cid in self._blobs:
-            self._flips.pop(cid, None)
+            # A daemon rewrites the second copy only when `hold` finds that the file differs.
+            if self._flips.pop(cid, None) and has_copy:
+                self._bad_copies.discard(cid)
             self.retain(cid)
             return cid
         space = self.ledger.space_for(len(blob), has_copy=has_copy)
@@ -161,7 +163,7 @@ class MemoryBlobStore:
             "partial" if pieces are still missing, "stored" if the blob is complete and verified, or
                 one of the codes "bad-piece", "store-full", "blob-too-large" and "hash-mismatch".
         """
-        if self.verify(cid):
+        if self._verify_range(cid, max(0, min(offset, self.size(cid) or 0)), len(data)):
             self.retain(cid)
             return "stored"
         part = self._partials.get(cid)

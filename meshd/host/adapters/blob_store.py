@@ -244,7 +244,8 @@ class BlobStore:
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
         """Store a piece of a blob whose total length is `size`.
 
-        Intact bytes are never overwritten, so writing the same piece twice is harmless.
+        Intact bytes are never overwritten, so writing the same piece twice is harmless. A late
+        piece of a stored blob verifies only as much of it as a `read` of that piece does.
 
         Returns:
             "partial" if pieces are still missing, "stored" if the blob is complete, verified and
@@ -254,7 +255,8 @@ class BlobStore:
         """
         try:
             cids.check(cid)
-            if self.verify(cid) and self.retain(cid) is not None:
+            start = max(0, min(offset, self.size(cid) or 0))
+            if self.read(cid, start, len(data)) is not None and self.retain(cid) is not None:
                 return "stored"
             if cid in self._partials and not self._partials[cid].open:
                 self.resume(cid)

@@ -145,6 +145,33 @@ def test_storing_a_damaged_blob_again_repairs_it(store: Any) -> None:
     assert store.ledger.damaged_count == 0
 
 
+def test_holding_a_damaged_blob_again_repairs_its_second_copy(store: Any) -> None:
+    data = b"a small result"
+    cid = store.hold(data)
+    store.flush()
+    if isinstance(store, MemoryBlobStore):
+        store.flip(cid, 0)
+    else:
+        flip(store, cid, 0)
+        with closing(sqlite3.connect(store.folder / "small.sqlite")) as database, database:
+            database.execute("UPDATE blobs SET value = x'00'")
+    store.hold(data)
+    store.flush()
+    flip(store, cid, 1)
+    assert store.get(cid) == data
+
+
+def test_a_late_piece_verifies_only_its_own_segment(store: Any) -> None:
+    reports = reports_of(store)
+    assert store.verify(store.put(DATA))
+    flip(store, CID, len(DATA) - 1)
+    for offset in (SEGMENT_BYTES, 2 * SEGMENT_BYTES):
+        assert store.write(CID, offset, DATA[offset:][:SEGMENT_BYTES], len(DATA)) == "stored"
+    assert reports == []
+    assert store.write(CID, 3 * SEGMENT_BYTES, DATA[3 * SEGMENT_BYTES :], len(DATA)) == "partial"
+    assert reports == [CID]
+
+
 def test_a_damaged_blob_is_fetched_or_uploaded_again(disk: BlobStore) -> None:
     flip(disk, disk.put(DATA), 1)
     assert perform_disk_effects([OpenBlob(CID)], disk) == [BlobOpened(CID, None, ())]
