@@ -165,15 +165,18 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     memory_mb: MemorySize | UnsetType = UNSET
     """The memory that shards may reserve on each node, in mebibytes. Default: unlimited."""
     blobs_max_mb: Mebibytes | UnsetType = UNSET
-    """Disk space for blobs on each node, in mebibytes (heap driver only). Default: unlimited."""
+    """Disk space for blobs on each node, in mebibytes.
+
+    By default the heap driver sets no limit, and a real daemon has its usual one.
+    """
     files_max_age: str | UnsetType = UNSET
-    """Age at which a node removes a file that it has published (heap driver only)."""
+    """Age at which a node removes a file that it has published."""
     files_max_mb: Mebibytes | UnsetType = UNSET
-    """Total size of a node's published files beyond which it removes the oldest (heap only)."""
+    """Total size of a node's published files beyond which it removes the oldest."""
     results_max_age: str | UnsetType = UNSET
-    """Age at which a node deletes results (heap driver only)."""
+    """Age at which a node deletes results."""
     results_max_mb: Mebibytes | UnsetType = UNSET
-    """Total size of a node's results beyond which it deletes the oldest (heap driver only)."""
+    """Total size of a node's results beyond which it deletes the oldest."""
     certificate_lifetime: str | UnsetType = UNSET
     """Time after the start at which the certificates end (heap driver only). Default: never."""
 

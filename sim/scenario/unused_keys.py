@@ -62,18 +62,11 @@ class Rule(NamedTuple):
     reason: str
 
 
-_STORAGE_KEYS = " ".join(
-    f"{table}.{key}"
-    for table in ("node", "hardware")
-    for key in (
-        "blobs_max_mb",
-        "files_max_age",
-        "files_max_mb",
-        "results_max_age",
-        "results_max_mb",
-    )
-)
-"""The keys that limit what a node stores, separated by spaces."""
+def _storage_keys(*tables: str) -> str:
+    """Return the keys of these tables that limit what a node stores, separated by spaces."""
+    keys = ("blobs_max_mb", "files_max_age", "files_max_mb", "results_max_age", "results_max_mb")
+    return " ".join(f"{table}.{key}" for table in tables for key in keys)
+
 
 RULES = (
     Rule(
@@ -84,7 +77,8 @@ RULES = (
     Rule(
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
-        " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k",
+        " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k"
+        f" {_storage_keys('node')}",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
     ),
@@ -176,17 +170,12 @@ RULES = (
     Rule("node.whole", lambda use: use.isl != "lattice", "the nodes are not in a lattice"),
     Rule(
         "invariants link.lost_frames node.commit node.crypto node.beats node.blobs node.roster"
-        " node.operators node.upsets_per_h",
+        " node.operators node.upsets_per_h node.certificate_lifetime",
         lambda use: use.driver != "heap",
         "only the heap driver models it",
     ),
     Rule(
-        f"{_STORAGE_KEYS} node.certificate_lifetime",
-        lambda use: use.driver != "heap",
-        "only the heap driver models it",
-    ),
-    Rule(
-        _STORAGE_KEYS,
+        _storage_keys("node", "hardware"),
         lambda use: use.mode not in WHOLE_MODES,
         "only the modes full and flows store blobs",
     ),
@@ -202,7 +191,7 @@ RULES = (
     ),
     Rule(
         "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
-        " node.memory_mb hardware slow.speed",
+        " node.memory_mb hardware.slots hardware.memory_mb hardware.speed slow.speed",
         lambda use: (
             use.mode not in WHOLE_MODES
             or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)

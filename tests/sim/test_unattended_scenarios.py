@@ -79,12 +79,13 @@ def test_a_mistake_is_reported_with_its_key(keys: dict[str, Any], where: str):
     assert raised.value.where == where
 
 
-def test_other_drivers_refuse_the_faults_and_warn_of_the_limits():
+def test_other_drivers_refuse_the_faults_and_apply_the_limits():
     for action in (FLIP, REBOOT | {"by": "1d"}):
         with pytest.raises(ScenarioError, match="use the heap driver"):
             check_supported(scenario_of(timeline=[action]), "full")
-    warnings = unused_key_warnings(scenario_of(node={"blobs_max_mb": 8}), Path(), "full")
-    assert list(warnings) == ["node.blobs_max_mb has no effect: only the heap driver models it"]
+    limited = scenario_of(node={"blobs_max_mb": 8, "files_max_age": "2h"})
+    for driver in ("full", "real"):
+        assert list(unused_key_warnings(limited, Path(), driver)) == []
 
 
 def test_a_bit_flips_in_the_blob_that_is_asked_for():

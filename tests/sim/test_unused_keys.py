@@ -39,7 +39,7 @@ ALWAYS_USED = {
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies",
-    "hardware": "nodes slots memory_mb speed",
+    "hardware": "nodes",
     "cancel": "job",
     "retry": "job",
     "serve": "name turns every estimate_s program_bytes",
@@ -78,6 +78,8 @@ CONTACTS = {"duration": "3s", "members": ["a", "b"], "contacts": [{"between": ["
 RING = {"duration": "2s", "constellation": "D:20000:55:3/1/0"}
 LONDON = {**RING, "stations": ["London"]}
 PINGS = {"count": 1, "at": "1s", "ping": True}
+PUBLISHING = CABLED | {"timeline": [{"do": "publish", "from": "a", "name": "x", "at": "1s"}]}
+SMALL_DISK = {"nodes": "a", "blobs_max_mb": 1}
 CHAT = {"do": "infer", "from": "a", "tokens": 1}
 
 UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
@@ -101,7 +103,6 @@ UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
     (CONTACTS | {"truth": {}}, "truth.interruption", "1s", "truth.interrupted is 0"),
     (CONTACTS | {"truth": {}}, "truth.nodes", "a", "no error that applies"),
     (CABLED, "node.speed", 2.0, "runs no jobs"),
-    (CABLED, "hardware", [{"nodes": "a", "speed": 2.0}], "runs no jobs"),
 ]
 """A scenario, a key that it ignores, a value of that key, and a part of the reason."""
 
@@ -166,6 +167,10 @@ def test_a_key_with_a_warning_does_not_change_the_run(
         (CABLED | {"packets": [PINGS, PINGS | {"durable": True}]}, "heap", ["packets[1].durable"]),
         (CABLED | {"timeline": [CHAT | {"window": 2}]}, "heap", ["timeline[0].window"]),
         (CABLED | JOB | {"node": {"speed": 2.0}}, "heap", []),
+        (CABLED | {"hardware": [{"nodes": "a", "speed": 2.0}]}, "heap", ["hardware[0].speed"]),
+        (PUBLISHING | {"hardware": [SMALL_DISK]}, "heap", []),
+        (PUBLISHING | {"hardware": [SMALL_DISK | {"slots": 3}]}, "full", ["hardware[0].slots"]),
+        (CABLED | {"node": {"blobs_max_mb": 1}}, "emulator", ["node.blobs_max_mb"]),
         (LONDON | {"link": {"ground": "highest", "antennas": 2}}, "heap", []),
         (RING | {"link": {"isl": "nearest", "terminals": 2}}, "heap", []),
         (RING | {"link": {"isl": "lattice"}, "node": {"whole": "reached"}}, "heap", []),
