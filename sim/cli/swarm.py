@@ -107,13 +107,20 @@ def swarm(
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
-    if unattended and (passes or truth or overload or versions or cluster):
+    is_filtered = passes or truth or overload or versions
+    if unattended and (is_filtered or cluster):
         raise InputError("bad-options", "--unattended has seeds of its own: give no other kind")
     first += CLUSTER_FIRST_SEED * cluster + UNATTENDED_FIRST_SEED * unattended
     goals = UNATTENDED_SOMETIMES if first >= UNATTENDED_FIRST_SEED else SOMETIMES
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
     )
+    if (is_filtered or cluster) and chosen[-1] >= UNATTENDED_FIRST_SEED:
+        raise InputError(
+            "bad-options",
+            f"the campaign would reach seed {chosen[-1]:,}, but those from "
+            f"{UNATTENDED_FIRST_SEED:,} on belong to --unattended: lower --first-seed or --seeds",
+        )
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(chosen[0]).scenario).encode())
     began = time.perf_counter()
@@ -124,7 +131,8 @@ def swarm(
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
-    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth or overload or versions)
+    is_mixed = first < UNATTENDED_FIRST_SEED <= chosen[-1]
+    is_complete = seeds >= SEEDS_TO_REACH_ALL and not is_filtered and not is_mixed
     missing = never_reached(campaign.reached, goals) if is_complete else ()
     if json:
         print_json(_as_json(campaign, wall_s, missing, goals))

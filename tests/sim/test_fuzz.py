@@ -12,6 +12,7 @@ from meshd.scheduler.jobs.coordinator import JobCoordinator
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.cli import app
+from sim.cli.swarm import swarm
 from sim.engine.host import SkewedClock
 from sim.engine.medium import Impairment, corrupted
 from sim.fuzz import shrinker
@@ -132,6 +133,24 @@ def test_overloaded_seeds_offer_their_links_more_than_they_carry():
     assert all(8 * flow.size_bytes * flow.rate_hz > 1.4 * fastest_bps for flow in flows)
     with pytest.raises(InputError, match="--passes or --overload"):
         select_seeds(0, 1, passes=True, overload=True)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"first": 2_000_000, "passes": True},
+        {"first": 1_999_999, "truth": True},
+        {"first": 1_000_000, "cluster": True},
+        {"first": 999_999, "cluster": True},
+        {"unattended": True, "versions": True},
+    ],
+)
+def test_no_other_kind_of_seed_is_taken_from_the_unattended_ones(
+    options: dict[str, int], monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("sim.cli.swarm.run_campaign", lambda *_: pytest.fail("it has run"))
+    with pytest.raises(InputError, match="--unattended"):
+        swarm(seeds=2, **options)
 
 
 def test_shrinking_keeps_only_the_rate_that_matters(monkeypatch: pytest.MonkeyPatch):
