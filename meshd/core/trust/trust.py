@@ -102,6 +102,8 @@ class Trust:
         self._excluded: dict[NodeId, str] = {}
         """The error code for each node whose certificate has since expired or been revoked."""
         self._next_expiry: Instant | None = None
+        self._last_expired: Certificate | None = None
+        """The authentic certificate that was last refused because it had expired."""
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -169,6 +171,11 @@ class Trust:
         """
         known = self._certificates.get(node)
         return known is not None and self.has_revoked(known)
+
+    def certificate_seen(self, node: NodeId) -> Certificate | None:
+        """Return a node's known certificate, or the expired one for which it was just refused."""
+        refused = self._last_expired
+        return self._certificates.get(node, refused if refused and refused.node == node else None)
 
     def has_revoked(self, certificate: Certificate) -> bool:
         """Return whether a certificate is on its operator's revocation list, as known here."""
@@ -283,6 +290,8 @@ class Trust:
 
     def _require_valid(self, certificate: Certificate, now: Instant) -> Certificate:
         code = invalid_reason(certificate, now, self._revoked)
+        if code == "certificate-expired":
+            self._last_expired = certificate
         if code:
             message = f"certificate {certificate.serial} of {certificate.node} is not valid: {code}"
             raise ProtocolError(code, message)

@@ -8,8 +8,10 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Persist
+from meshd.core.trust.trust import Trust
 from meshd.node.health.own_problems import clipped, date_of
 from meshd.routing.steady_clock import SteadyClock
+from protocols.certificate import Certificate
 from protocols.health import HEALTH_TTL_NS, HealthReport, ReportedProblem
 from protocols.types import HOUR, Instant, NodeId
 
@@ -62,6 +64,8 @@ class Dossier(msgspec.Struct, frozen=True, array_like=True):
     heard: HeardReport | None = None
     sightings: dict[str, Sighting] = {}
     """The observations of this node, by the code of the problem."""
+    certificate: Certificate | None = None
+    """The node's certificate, by which a revocation is recognised after its presence has gone."""
 
 
 dossier_rows = msgspec.msgpack.Decoder(Dossier)
@@ -77,9 +81,12 @@ class Dossiers:
         name_of: Returns the name of a node in the directory, or "" if it is not there.
     """
 
-    def __init__(self, me: NodeId, steady: SteadyClock, name_of: Callable[[NodeId], str]) -> None:
+    def __init__(
+        self, me: NodeId, steady: SteadyClock, trust: Trust, name_of: Callable[[NodeId], str]
+    ) -> None:
         self._me = me
         self._steady = steady
+        self._trust = trust
         self._name_of = name_of
         self._all: dict[NodeId, Dossier] = {}
         self._witnesses: dict[NodeId, None] = {}
@@ -186,11 +193,22 @@ class Dossiers:
     def forget(self, node: NodeId) -> None:
         self._put(node, _EMPTY)
 
+    def forget_revoked(self) -> bool:
+        """Drop the dossiers of revoked nodes, and return whether there were any."""
+        revoked = [node for node in self._all if self._is_revoked(node)]
+        for node in revoked:
+            self.forget(node)
+        return bool(revoked)
+
+    def _is_revoked(self, node: NodeId) -> bool:
+        certificate = self._trust.certificates.get(node, self._all[node].certificate)
+        return certificate is not None and self._trust.has_revoked(certificate)
+
     def forget_expired(self, now: Instant) -> None:
         steady = self._steady.read(now)
         for node, dossier in list(self._all.items()):
             heard = dossier.heard if dossier.heard and steady < dossier.heard.expires_at else None
-            current = Dossier(dossier.name, heard, self._current_sightings(dossier, now))
+            current = replace(dossier, heard=heard, sightings=self._current_sightings(dossier, now))
             if current != dossier:
                 self._put(node, current)
 
@@ -221,7 +239,9 @@ class Dossiers:
         self._witnesses.pop(node, None)
         self._sighted.pop(node, None)
         if dossier.heard or dossier.sightings:
-            self._all[node] = replace(dossier, name=self._name_of(node) or dossier.name)
+            name = self._name_of(node) or dossier.name
+            certificate = self._trust.certificate_seen(node) or dossier.certificate
+            self._all[node] = replace(dossier, name=name, certificate=certificate)
         if dossier.heard and any(each.about for each in dossier.heard.report.problems):
             self._witnesses[node] = None
         if dossier.sightings:

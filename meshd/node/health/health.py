@@ -40,6 +40,7 @@ from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.routing.router import Router
 from meshd.scheduler.standing.member import StandingMember
 from protocols.bounds import NANOSECONDS_MAX
+from protocols.certificate import Revocations
 from protocols.codecs import HEALTH
 from protocols.errors import ProtocolError
 from protocols.health import HEALTH_PORT, PROBLEMS_MAX, HealthReport, ReportedProblem
@@ -110,7 +111,7 @@ class Health:
         self._member = member
         self._store_bytes = store_bytes
         self._own = OwnProblems(router.steady)
-        self._others = Dossiers(self._me, router.steady, self._listed_name)
+        self._others = Dossiers(self._me, router.steady, trust, self._listed_name)
         self._reporter = Reporter(self._me, router, gossip)
         self._links: set[NodeId] = set()
         self._is_blocked = False
@@ -208,6 +209,7 @@ class Health:
             case Started(rows=rows):
                 self._own.restore(rows, now)
                 self._others.restore(rows)
+                self._others.forget_revoked()
                 self._check_room(now)
             case ProblemsFound(source=source, problems=problems):
                 self._own.set(source, problems, now)
@@ -351,6 +353,8 @@ class Health:
         author = event.author
         if isinstance(event.body, Presence):
             return self._observe_certificate(author, now)
+        if isinstance(event.body, Revocations):  # An expired node causes no second `TrustRevoked`.
+            return self._others.forget_revoked()
         if not isinstance(event.body, HealthReport):
             return False
         if author != self._me:

@@ -26,6 +26,8 @@ from protocols.health import DETAIL_BYTES_MAX, HEALTH_TTL_NS, PROBLEMS_MAX, Heal
 from protocols.record import KINDS
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration
+from sim.drivers.mesh_operator import MeshOperator
+from sim.scenario.actions import Revoke
 from sim.world import World, WorldOptions
 from tests.sim import standing_worlds
 from tests.sim import test_standing_unattended as unattended
@@ -344,4 +346,28 @@ def test_a_station_warns_of_a_certificate_and_remembers_its_end() -> None:
     world.inject(station, world.authorities.renewal(trust, world.now, 90 * DAY))
     world.start("a")
     world.run_for(30 * MINUTE)
+    assert not shown(world, "b", "a") and station.running.health.dossier_count == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("station_knows", ["the presence", "only its row", "only a handshake"])
+def test_revoking_a_node_ends_the_warning_of_its_expired_certificate(station_knows: str) -> None:
+    world = wired(operators=1, certificate_lifetime_ns=HOUR)
+    station = world.host("b")
+    world.inject(station, world.authorities.renewal(station.config.trust, world.now, 90 * DAY))
+    world.run_for(62 * MINUTE)
+    if station_knows == "only a handshake":
+        world.kill("b")
+        rows = {key: row for key, row in station.rows.items() if not key.startswith(DOSSIER_ROW)}
+        world.replace_rows(station, rows)
+        world.start("b")
+        world.run_for(10 * MINUTE)
+    world.kill("a")
+    if station_knows != "the presence":
+        reboot(world, "b")
+    assert list(shown(world, "b", "a")) == ["certificate-expired"]
+    MeshOperator(world).table[Revoke](Revoke(nodes=("a",)))
+    world.run_for(MINUTE)
+    assert not shown(world, "b", "a")
+    reboot(world, "b")
     assert not shown(world, "b", "a") and station.running.health.dossier_count == 0
