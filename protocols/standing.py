@@ -13,6 +13,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import Cid_, Code, Count, Job_, Nanoseconds
 from protocols.files import FileName
 from protocols.job import OutFiles
@@ -32,7 +33,7 @@ MESSAGE_CHARS_MAX = 255
 """Maximum length of the error message in a `FileOutcome`."""
 
 
-class StandingOrder(msgspec.Struct, frozen=True, array_like=True, tag="stand"):
+class StandingOrder(LastFieldOptional, frozen=True, array_like=True, tag="stand"):
     """An origin's request to run a program on each matching file that the receiver publishes."""
 
     job: Job_
@@ -46,6 +47,11 @@ class StandingOrder(msgspec.Struct, frozen=True, array_like=True, tag="stand"):
     """The number of the program. A member replaces its program by one with a higher number."""
     removes_files: bool = False
     """Whether the member removes each file that has a result and that no other job needs."""
+    issued_at: Nanoseconds | None = None
+    """The time at which a user asked for this program, or None for the job's first.
+
+    It tells apart two programs to which an origin that was restored has given the same version.
+    """
 
 
 class StandingStop(msgspec.Struct, frozen=True, array_like=True, tag="halt"):
@@ -84,7 +90,7 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
         return tuple(dict.fromkeys(cid for cid in (self.output, *self.out_files) if cid))
 
 
-class StandingReport(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
+class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outcomes"):
     """A member's answer to an order or a stop, and its announcement of results."""
 
     job: Job_
@@ -103,6 +109,8 @@ class StandingReport(msgspec.Struct, frozen=True, array_like=True, tag="outcomes
     """The version of the program that runs, or 0 if the member has none or does not say."""
     oldest_at: Nanoseconds = 0
     """Time of the oldest file whose result the member may still announce, or 0 if not given."""
+    issued_at: Nanoseconds | None = None
+    """The `issued_at` of the latest order that the member has received."""
 
 
 class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collected"):

@@ -118,6 +118,12 @@ JOBS = (
         "meshd.scheduler.standing:ASKED_MAX",
     ),
     Limit(
+        "requests for a standing job's damaged blob to a node that has no good copy",
+        "meshd.scheduler.standing:DENIALS_MAX",
+        "",
+        "blob-damaged",
+    ),
+    Limit(
         "unreleased results of one standing job",
         "meshd.scheduler.standing:COLLECTED_MAX",
         "",

@@ -4,12 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from typing import Any
 
 import msgspec
 import pytest
 
-from meshd.core import FilePublished, StandingJobStopped, StandingJobWanted, StandingResultsReleased
+from meshd.core import (
+    Effect,
+    FilePublished,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+)
 from meshd.core.storage import Retention
+from meshd.network.blobs.blobs import Blobs
 from meshd.scheduler.standing import collection, member, tasks
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -69,6 +77,10 @@ def ordered(world: World | None = None, **options: object) -> World:
 
 def codes(world: World) -> list[str]:
     return [each.outcome.code for each in results(world)]
+
+
+def readable(world: World) -> int:
+    return job(world).readable_after(0)
 
 
 def published(world: World) -> list[str]:
@@ -233,10 +245,91 @@ def test_a_result_that_is_damaged_on_the_origin_comes_down_again_or_becomes_an_e
     damage(world, GROUND, results(world)[1].outcome.output, is_read=True)
     if restarts:
         restart(world, GROUND)
-    assert job(world).readable == 1
+    assert readable(world) == 1
     until(world, 203)
-    assert (codes(world), job(world).readable) == (["ok", "ok" if is_cached else "blob-damaged"], 2)
+    assert (codes(world), readable(world)) == (["ok", "ok" if is_cached else "blob-damaged"], 2)
     assert_right(world)
+
+
+def damaged_on_origin(**options: object) -> World:
+    """Return a world at minute 120, whose origin has lost the second of three results."""
+    world = ordered(**options)
+    publish(world, "images/a", "images/b", "images/c")
+    until(world, 120)
+    damage(world, GROUND, results(world)[1].outcome.output, is_read=True)
+    return world
+
+
+def test_a_repair_outlasts_a_pass_in_which_its_fetch_times_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = damaged_on_origin()
+    with monkeypatch.context() as mute:
+        mute.setattr(Blobs, "_on_want", lambda *_: [])
+        until(world, 250)
+    assert (codes(world), readable(world)) == (["ok"] * 3, 1)
+    assert (job(world).repair_code, job(world).readable_after(2)) == ("fetch-timeout", 3)
+    until(world, 300)
+    assert (codes(world), readable(world)) == (["ok"] * 3, 3)
+    assert_right(world)
+
+
+def test_a_repair_waits_for_room_and_new_results_do_not_take_it() -> None:
+    world = damaged_on_origin(size=100_000)
+    world.host(GROUND).blobs.bytes_max = 280_000
+    until(world, 201)
+    order(world, NEW, replaces=True)  # Its results are small enough to fit.
+    until(world, 202)
+    publish(world, "images/d")
+    until(world, 204)
+    assert (codes(world), readable(world)) == (["ok"] * 3, 1)
+    world.inject(world.host(GROUND), StandingResultsReleased("filter", 1))
+    until(world, 207.5)
+    assert (codes(world), readable(world)) == (["ok"] * 4, 4)
+    assert_pins_match(world)
+
+
+def test_a_member_that_lacks_a_result_is_asked_only_a_few_times(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    failures = []
+    on_repaired = collection.Collection.on_repaired
+
+    def count(*arguments: Any) -> list[Effect]:
+        failures.append(arguments[2].code)
+        return on_repaired(*arguments)
+
+    monkeypatch.setattr(collection.Collection, "on_repaired", count)
+    world = damaged_on_origin()
+    damage(world, SATELLITE, results(world)[1].outcome.output, is_read=True)
+    until(world, 300)
+    assert codes(world) == ["ok", "blob-damaged", "ok"]
+    assert failures == ["blob-missing"] * collection.DENIALS_MAX
+    assert_pins_match(world)
+
+
+def test_a_member_that_stays_silent_does_not_hold_back_later_results_for_ever(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(collection, "SILENCE_NS", 3 * HOUR)
+    world = damaged_on_origin()
+    world.destroy(SATELLITE)
+    until(world, 290)
+    assert (codes(world), readable(world)) == (["ok"] * 3, 1)
+    until(world, 301)
+    assert (codes(world), readable(world)) == (["ok", "blob-damaged", "ok"], 3)
+
+
+@pytest.mark.parametrize("minute", [121, 200.05])
+def test_releasing_a_damaged_result_ends_its_repair(minute: float) -> None:
+    world = damaged_on_origin()
+    world.host(GROUND).blobs.bytes_max = 1
+    until(world, minute)
+    assert job(world).repairing
+    world.inject(world.host(GROUND), StandingResultsReleased("filter", 2))
+    world.run_for(SECOND)
+    assert not job(world).repairing and not job(world).lacking
+    assert not world.node(GROUND).blobs.view()
 
 
 def test_a_program_that_is_damaged_on_the_origin_comes_from_a_member() -> None:
@@ -303,6 +396,60 @@ def test_an_unchanged_program_keeps_its_version() -> None:
     order(world, replaces=True)
     assert (job(world).row.order.version, state(world)) == (1, "running")
     assert_pins_match(world)
+
+
+def restored(*forgotten: bytes) -> World:
+    """Return a world in a gap, whose origin is back at a backup from before some programs."""
+    world = ordered()
+    ground = world.host(GROUND)
+    backup = dict(ground.rows)
+    for program in forgotten:
+        order(world, program, replaces=True)
+    until(world, 120)
+    world.kill(GROUND)
+    world.replace_rows(ground, backup)
+    world.restart(GROUND)
+    world.run_for(SECOND)
+    return world
+
+
+def assert_runs(world: World, program: bytes, version: int) -> None:
+    """Check which program runs from the next pass on, and which version its results name."""
+    until(world, 202)
+    publish(world, "images/a")
+    until(world, 204)
+    (outcome,) = (each.outcome for each in results(world))
+    right = modelled_output(ShardInputs("onnx", cid_of(program), (outcome.input,), ()))
+    assert (outcome.output, outcome.version, state(world)) == (cid_of(right), version, "running")
+
+
+@pytest.mark.parametrize("forgotten", [[NEW], [NEW * 2, NEW]], ids=["same", "higher"])
+@pytest.mark.parametrize("program", [OLD, b"the third program"], ids=["unchanged", "new"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_replacement_after_a_restore_gets_a_number_that_no_member_has(
+    forgotten: list[bytes], program: bytes, restarts: bool
+) -> None:
+    world = restored(*forgotten)
+    order(world, program, replaces=True)
+    if restarts:
+        restart(world, GROUND)
+    assert_runs(world, program, len(forgotten) + 2)
+    assert job(world).row.order.version == len(forgotten) + 2
+
+
+def test_a_replacement_after_a_restore_wins_over_a_program_with_a_later_date() -> None:
+    world = ordered()
+    latest = job(world).row.order
+    ahead = msgspec.structs.replace(latest, version=2, issued_at=world.now + YEAR)
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    duty.row = msgspec.structs.replace(duty.row, order=ahead)
+    order(world, NEW, replaces=True)
+    assert_runs(world, NEW, 3)
+    assert job(world).row.order.issued_at > ahead.issued_at
+
+
+def test_a_restore_alone_does_not_bring_back_the_program_of_the_backup() -> None:
+    assert_runs(restored(NEW), NEW, 2)
 
 
 # --- removal and retention -----------------------------------------------------------------------

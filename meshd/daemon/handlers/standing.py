@@ -114,12 +114,25 @@ class StandingApi:
         if kept:
             names = some_names(sorted(map(self._names.name_of, kept)))
             warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
+        warnings += self._version_warnings(name) if request.replace else []
         pattern = request.pattern.rstrip("/")
         reclaim_blobs(self._context, spec.cids)
         options = (request.existing, request.remove_files, request.replace)
         await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, *options))
         warnings += retirement_warnings(self._context, "no later result is collected", None)
         return replace(self.get(name), warnings=warnings)
+
+    def _version_warnings(self, name: str) -> list[str]:
+        """Warn that a new version is provisional if nodes have not reported since the start."""
+        members = self._jobs[name].members.items()
+        silent = [node for node, each in members if each.row.version and each.heard_at is None]
+        if not silent:
+            return []
+        names = some_names(sorted(map(self._names.name_of, silent)))
+        return [
+            f"this daemon has no report from {names} since it started. If it was restored from a "
+            f"backup, the program may get a higher version; see: meshd standing show {name}"
+        ]
 
     def _check_is_new(self, name: str) -> None:
         if name in self._jobs:
@@ -160,7 +173,10 @@ class StandingApi:
         def has_ended() -> bool:
             return self._jobs.get(name) is not job or (job.has_ended and not job.repairing)
 
-        await self._driver.wait_until(lambda: job.readable > after or has_ended(), request.wait_s)
+        def has_news() -> bool:
+            return job.readable_after(after) > after or has_ended()
+
+        await self._driver.wait_until(has_news, request.wait_s)
         start = max(after, job.row.released if job.row.expired else 0)
         kept = filter(job.results.__contains__, _numbers(job, start))
         page = [self._result(job.results[each]) for each in islice(kept, PAGE_RESULTS)]
@@ -276,8 +292,11 @@ class StandingApi:
                 return "certificate-revoked"
             if self._context.node.router.directory.is_gone(member.row.node):
                 return "holder-gone"
-        is_lost = not (job.lacking - job.repairing).isdisjoint(job.row.order.spec.cids)
-        return DAMAGED if is_lost and member.state not in ("running", "stopped") else member.code
+        is_lost = not job.lacking.difference(job.repairing).isdisjoint(job.row.order.spec.cids)
+        if is_lost and member.state not in ("running", "stopped"):
+            return DAMAGED
+        is_asked = any(member.row.node == each.node for each in job.awaited)
+        return member.code or (job.repair_code if is_asked else "")
 
     def _result(self, result: CollectedResult) -> StandingResult:
         outcome = result.outcome
@@ -302,7 +321,7 @@ class StandingApi:
 
 def _numbers(job: StandingJob, after: int) -> range:
     """Return the numbers above `after` under which a job may have results that can be read."""
-    return range(max(after + 1, next(iter(job.results), 1)), job.readable + 1)
+    return range(max(after + 1, next(iter(job.results), 1)), job.readable_after(after) + 1)
 
 
 def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str:

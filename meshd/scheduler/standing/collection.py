@@ -10,15 +10,24 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
+from meshd.base.waits import Backoff
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Note
 from meshd.core.storage import DAMAGED, Retention
+from meshd.core.trust.trust import Trust
+from meshd.network.blobs.choice import SOURCE_FAULTS
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.standing import origin_rows
-from meshd.scheduler.standing.origin_rows import CollectedResult, MemberProgress, StandingJob
+from meshd.scheduler.standing.member import RELEASE_NS
+from meshd.scheduler.standing.origin_rows import (
+    BlobRepair,
+    CollectedResult,
+    MemberProgress,
+    StandingJob,
+)
 from protocols.standing import FileOutcome, StandingOrder, StandingReport
-from protocols.types import HOUR, Cid, Instant, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, NodeId
 
 RECORD_NS = 7 * 24 * HOUR
 """Shortest time for which the record of a result is kept, which no delayed report outlives."""
@@ -26,11 +35,26 @@ RECORD_NS = 7 * 24 * HOUR
 ASKED_MAX = 8
 """Maximum number of members that are asked for a damaged blob."""
 
+DENIALS_MAX = 3
+"""Maximum number of fetches of a damaged blob in which one member lacks it or sends wrong data.
+
+One is not enough, because a fetch that is shared with another request may name another node.
+"""
+
+REPAIR_BACKOFF = Backoff(10 * SECOND, 30 * MINUTE)
+"""Delay before a damaged blob is requested again after its fetch has failed."""
+
+SILENCE_NS = 30 * 24 * HOUR
+"""Time without an answer after which a damaged blob is given up, as it holds back later results."""
+
 
 class Collection:
     """Pins, repairs, releases and forgets what the standing jobs of an origin have stored."""
 
-    def __init__(self, me: NodeId, router: Router, stored: PinSet, retention: Retention) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, trust: Trust, stored: PinSet, retention: Retention
+    ) -> None:
+        self._trust = trust
         self._me = me
         self._router = router
         self._stored = stored
@@ -39,13 +63,13 @@ class Collection:
     def size_of(self, outcome: FileOutcome) -> int:
         return sum(self._stored.sizes.get(cid, 0) for cid in outcome.cids)
 
-    def pin(self, job: StandingJob) -> list[Effect]:
+    def pin(self, job: StandingJob, now: Instant) -> list[Effect]:
         """Pin the blobs of a new or restored job, and repair those that are not on the disk."""
         job.lacking = {cid for cid in job.cids if cid not in self._stored}
         pins = [self._pin(cid) for cid in job.pins]
         return [
             *pins,
-            *(effect for cid in sorted(job.lacking) for effect in self._repair(job, cid)),
+            *(effect for cid in sorted(job.lacking) for effect in self._repair(job, cid, now)),
         ]
 
     def _pin(self, cid: Cid) -> BlobWanted:
@@ -56,8 +80,7 @@ class Collection:
         unpinned = [BlobUnwanted(cid) for cid in job.row.order.spec.cids if cid not in job.lacking]
         job.row = replace(job.row, order=order)
         pinned = [self._pin(cid) for cid in order.spec.cids if cid not in job.lacking]
-        job.lacking &= job.repairing.union(job.cids)
-        return [job.persist(), *pinned, *unpinned]
+        return [job.persist(), *pinned, *unpinned, *self._end_needless_repairs(job)]
 
     def add(self, job: StandingJob, result: CollectedResult) -> list[Effect]:
         """Store a result, which takes over the references with which its blobs were fetched."""
@@ -67,13 +90,17 @@ class Collection:
 
     # --- releasing and forgetting ---------------------------------------------------------------
 
-    def release(self, job: StandingJob, through: int) -> list[Effect]:
+    def release(self, job: StandingJob, through: int, now: Instant) -> list[Effect]:
         """Release the results up to a number, which a user has saved."""
         through = min(through, job.last)
         effects = self._release(job, through)
         expired = min(job.row.expired, job.row.released - through)
         job.row = replace(job.row, expired=expired)
-        return [job.persist(), *effects]
+        soon = self._router.steady.read(now) + self._router.pace.stretch(RELEASE_NS)
+        for repair in job.repairing.values() if effects else ():
+            if repair.code == "store-full":
+                repair.retry_at = min(repair.retry_at, soon)
+        return [job.persist(), *effects, *self._end_needless_repairs(job)]
 
     def _release(self, job: StandingJob, through: int) -> list[Effect]:
         effects: list[Effect] = []
@@ -105,7 +132,7 @@ class Collection:
         if job.row.released == before:
             return []
         job.row = replace(job.row, expired=job.row.expired + job.row.released - before)
-        return [job.persist(), *effects]
+        return [job.persist(), *effects, *self._end_needless_repairs(job)]
 
     def forget_confirmed(
         self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
@@ -130,39 +157,91 @@ class Collection:
 
     # --- damage ---------------------------------------------------------------------------------
 
-    def on_damaged(self, job: StandingJob, cid: Cid) -> list[Effect]:
+    def on_damaged(self, job: StandingJob, cid: Cid, now: Instant) -> list[Effect]:
         """Ask the members for a damaged blob of the program or of an unreleased result."""
         uses = 0 if cid in job.lacking else job.cids.count(cid)
         if not uses:
             return []
         job.lacking.add(cid)
         # In the other order, these would cancel the fetch's reference instead of the old ones.
-        return [*[BlobUnwanted(cid)] * uses, *self._repair(job, cid)]
+        return [*[BlobUnwanted(cid)] * uses, *self._repair(job, cid, now)]
 
-    def _repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
-        """Fetch a blob again. A member keeps a collected result until it needs the space."""
+    def _holders(self, job: StandingJob, cid: Cid, repair: BlobRepair) -> list[NodeId]:
+        """Return the members that may have a blob. They keep a result until they need the space."""
         makers = [each.node for each in job.unreleased if cid in each.outcome.cids]
         runners = [node for node, each in job.members.items() if each.state == "running"]
-        nodes = [node for node in dict.fromkeys(makers or runners) if node != self._me]
+        others = (node for node in dict.fromkeys(makers or runners) if node != self._me)
+        trusted = [node for node in others if not self._trust.is_revoked(node)]
+        return [node for node in trusted[:ASKED_MAX] if repair.denials[node] < DENIALS_MAX]
+
+    def _repair(self, job: StandingJob, cid: Cid, now: Instant) -> list[Effect]:
+        """Fetch a lacking blob again, or give it up if no member is left to ask.
+
+        A failed fetch has only the error of the member that it names, so the members take turns.
+        """
+        if cid not in job.lacking:  # Its result has just been given up because of another blob.
+            return []
+        repair = job.repairing.setdefault(cid, BlobRepair(self._router.steady.read(now)))
+        nodes = self._holders(job, cid, repair)
         if not nodes:
             return self._give_up(job, cid)
-        job.repairing.add(cid)
+        repair.asked = asked = nodes.pop(repair.failures % len(nodes))
         wait_ns = self._router.pace.stretch(FETCH_NS)
-        return [BlobWanted(cid, nodes[0], wait_ns, fallbacks=tuple(nodes[1:ASKED_MAX]))]
+        priority = job.row.order.spec.priority
+        return [BlobWanted(cid, asked, wait_ns, priority, fallbacks=tuple(nodes))]
 
-    def on_repaired(self, job: StandingJob, event: BlobStored | BlobFailed) -> list[Effect]:
-        """Pin a lacking blob that is stored again, or give it up if its fetch has failed."""
+    def on_repaired(
+        self, job: StandingJob, event: BlobStored | BlobFailed, now: Instant
+    ) -> list[Effect]:
+        """Pin a lacking blob that is stored again, or plan the retry of a fetch that has failed."""
         cid = event.cid
-        was_fetched = cid in job.repairing
-        job.repairing.discard(cid)
-        if isinstance(event, BlobFailed):
-            return self._give_up(job, cid) if was_fetched else []
-        job.lacking.remove(cid)
-        return [*[self._pin(cid)] * job.cids.count(cid), *[BlobUnwanted(cid)] * was_fetched]
+        if isinstance(event, BlobStored):
+            job.lacking.remove(cid)
+            return [*[self._pin(cid)] * job.cids.count(cid), *self._end_repair(job, cid)]
+        repair = job.repairing.get(cid)
+        if repair is None or repair.asked is None:
+            return []
+        steady = self._router.steady.read(now)
+        if event.code != "fetch-timeout":
+            repair.silent_since = steady
+            repair.denials[repair.asked] += event.code in SOURCE_FAULTS
+        repair.asked = None
+        repair.code = event.code
+        repair.retry_at = steady + REPAIR_BACKOFF.delay_ns(repair.failures)
+        repair.failures += 1
+        return [] if self._holders(job, cid, repair) else self._give_up(job, cid)
+
+    def next_retry(self, job: StandingJob) -> Instant | None:
+        """Return when one of a job's repairs is next retried or given up, or None."""
+        times = [repair.silent_since + SILENCE_NS for repair in job.repairing.values()]
+        times += [repair.retry_at for repair in job.repairing.values() if repair.asked is None]
+        return self._router.steady.mission_time(min(times)) if times else None
+
+    def retry(self, job: StandingJob, now: Instant) -> list[Effect]:
+        """Retry the repairs that are due, and give up those whose members have stayed silent."""
+        steady = self._router.steady.read(now)
+        effects: list[Effect] = []
+        for cid, repair in list(job.repairing.items()):
+            if steady >= repair.silent_since + SILENCE_NS:
+                effects += self._give_up(job, cid)
+            elif repair.asked is None and steady >= repair.retry_at:
+                effects += self._repair(job, cid, now)
+        return effects
+
+    def _end_repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
+        """Forget the repair of a blob, and drop the reference of its fetch if it has one."""
+        repair = job.repairing.pop(cid, None)
+        return [BlobUnwanted(cid)] if repair and repair.asked else []
+
+    def _end_needless_repairs(self, job: StandingJob) -> list[Effect]:
+        """Forget the lacking blobs that neither the program nor an unreleased result uses."""
+        needless = sorted(job.lacking.difference(job.cids)) if job.lacking else []
+        job.lacking.difference_update(needless)
+        return [effect for cid in needless for effect in self._end_repair(job, cid)]
 
     def _give_up(self, job: StandingJob, cid: Cid) -> list[Effect]:
         """Turn the results that need a lost blob into errors. A user can store a program again."""
-        effects: list[Effect] = []
+        effects = self._end_repair(job, cid)
         message = "the result was damaged on the disk of the job's origin, and had no other copy"
         for result in [each for each in job.unreleased if cid in each.outcome.cids]:
             outcome = result.outcome
@@ -173,6 +252,4 @@ class Collection:
             note = Note("standing-result-lost", {"job": job.name, "number": result.number})
             others = (BlobUnwanted(each) for each in outcome.cids if each not in job.lacking)
             effects += [lost.persist(), *others, note]
-        if cid not in job.row.order.spec.cids:
-            job.lacking.discard(cid)
-        return effects
+        return [*effects, *self._end_needless_repairs(job)]

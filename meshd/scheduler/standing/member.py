@@ -79,7 +79,7 @@ FETCH_BACKOFF = Backoff(MINUTE, 6 * HOUR)
 """Delay before a program is requested again after its fetch has failed."""
 
 RELEASE_NS = SECOND
-"""Time in which the store frees a collected result, after which a run that lacked room is tried."""
+"""Time in which the store frees a result, after which work that lacked room is retried."""
 
 CONFIRMATION_BYTES = 64
 """Bytes with which the origin confirms one result in a batch.
@@ -244,7 +244,9 @@ class StandingMember:
         if not code and len(self._duties) >= ORDERS_MAX:
             code = "standing-full"
         if code := code or self._trust.distrust_reason(origin):
-            refused = StandingReport(order.job, code, ordered=order.version)
+            refused = StandingReport(
+                order.job, code, ordered=order.version, issued_at=order.issued_at
+            )
             return [self._courier.send(origin, refused, now)]
         steady = self._router.steady
         since = self._router.clocks.local_time(origin, order.since)
@@ -454,6 +456,7 @@ class StandingMember:
             ordered=duty.latest_order.version,
             version=row.order.version,
             oldest_at=next(iter(duty.published.values()), 0),
+            issued_at=duty.latest_order.issued_at,
         )
         sent = self._courier.send(row.origin, report, now, duty.tries)
         if duty.is_over:

@@ -54,6 +54,7 @@ from meshd.scheduler.standing.origin_rows import (
     StandingJob,
     StandingRow,
 )
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import ProtocolError
 from protocols.features import V5
 from protocols.job import URGENT_PRIORITY
@@ -86,6 +87,12 @@ CONFIRM_DELAY_NS = 5 * SECOND
 REFRESH_NS = 6 * HOUR
 """Interval at which an order that has been answered is repeated, to show that its origin lives."""
 
+_VERSION_END = 1 << 39
+"""Reported version from which on a report is not outbid, so that versions fit their wire field."""
+
+_DATE_END = NANOSECONDS_MAX - HOUR
+"""Reported `issued_at` from which on a report is not outbid, so that dates fit their wire field."""
+
 
 class StandingOrigin:
     """Manages the standing jobs that were started on this node, and stores their results.
@@ -102,7 +109,7 @@ class StandingOrigin:
         self._trust = trust
         self._pace = router.pace
         self._courier = Courier(me, "q", ORDER_PORT, router)
-        self._collection = Collection(me, router, stored, retention)
+        self._collection = Collection(me, router, trust, stored, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
@@ -117,7 +124,8 @@ class StandingOrigin:
         if self._review_at is not None:
             return self._review_at
         expiries = map(self._collection.next_expiry, self.jobs.values())
-        times = (self._order_at, *self._confirm_at.values(), *expiries)
+        retries = map(self._collection.next_retry, self.jobs.values())
+        times = (self._order_at, *self._confirm_at.values(), *expiries, *retries)
         return min((at for at in times if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -130,13 +138,13 @@ class StandingOrigin:
                 return persist_first(self._on_blob_event(event, now))
             case BlobDamaged(cid=cid):
                 jobs = self.jobs.values()
-                return [e for job in jobs for e in self._collection.on_damaged(job, cid)]
+                return [e for job in jobs for e in self._collection.on_damaged(job, cid, now)]
             case StandingJobWanted():
                 return self._begin(event, now)
             case StandingJobStopped(name=name) if name in self.jobs:
                 return self._stop(self.jobs[name], now)
             case StandingResultsReleased(name=name, through=through) if name in self.jobs:
-                return self._collection.release(self.jobs[name], through)
+                return self._collection.release(self.jobs[name], through, now)
             case StandingJobRemoved(name=name) if name in self.jobs:
                 return self._remove(self.jobs[name], now)
             case Started(rows=rows):
@@ -153,7 +161,7 @@ class StandingOrigin:
 
     def _on_blob_event(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
         jobs = [job for job in self.jobs.values() if event.cid in job.lacking]
-        effects = [each for job in jobs for each in self._collection.on_repaired(job, event)]
+        effects = [each for job in jobs for each in self._collection.on_repaired(job, event, now)]
         members = list(self._fetching)
         return effects + [each for member in members for each in self._on_blob(member, event, now)]
 
@@ -162,7 +170,8 @@ class StandingOrigin:
         due = [member for member, at in self._confirm_at.items() if at <= now]
         confirmations = [effect for member in due for effect in self._confirm(member, now)]
         expired = [each for job in self.jobs.values() for each in self._collection.expire(job, now)]
-        return [*self._send_orders(now), *confirmations, *expired]
+        retried = [each for job in self.jobs.values() for each in self._collection.retry(job, now)]
+        return [*self._send_orders(now), *confirmations, *expired, *persist_first(retried)]
 
     # --- commands -------------------------------------------------------------------------------
 
@@ -182,20 +191,32 @@ class StandingOrigin:
         job.members = {node: MemberProgress(MemberRow(name, node), now) for node in wanted.nodes}
         self._order_at = now
         rows = [job.persist(), *(member.persist() for member in job.members.values())]
-        return [*rows, *self._collection.pin(job)]
+        return [*rows, *self._collection.pin(job, now)]
 
     def _replace(self, job: StandingJob, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
         """Give a job a new program, and any new nodes. An unchanged program keeps its version."""
         old = job.row.order
         spec = job_specs.decode(wanted.spec)
         order = replace(old, spec=spec, removes_files=wanted.removes_files)
-        # After this node is restored from a backup, its members may know later versions.
-        highest = max((member.ordered for member in job.members.values()), default=0)
-        if order != old or highest > old.version:
-            order = replace(order, version=max(old.version, highest) + 1)
-        effects = self._collection.set_order(job, order)
+        job.row = replace(job.row, replaced_at=max(now, job.row.replaced_at + 1))
+        job.is_replaced = True
         for node in wanted.nodes:
             job.members.setdefault(node, MemberProgress(MemberRow(job.name, node), now))
+        return self._issue(job, order, now)
+
+    def _issue(self, job: StandingJob, order: StandingOrder, now: Instant) -> list[Effect]:
+        """Send an order to all members, with a new version unless they can take it as it is.
+
+        After this node is restored from a backup, members may have versions that it has forgotten.
+        """
+        old = job.row.order
+        members = job.members.values()
+        if order != old or any(member.conflicts_with(old) for member in members):
+            version = 1 + max([old.version, *(member.ordered for member in members)])
+            dates = (member.issued_at + 1 for member in members if member.issued_at)
+            job.row = replace(job.row, replaced_at=max([job.row.replaced_at, *dates]))
+            order = replace(order, version=version, issued_at=job.row.replaced_at)
+        effects = self._collection.set_order(job, order)
         for member in job.members.values():
             self._order_by(member, now)
             if order.version != old.version:
@@ -241,7 +262,7 @@ class StandingOrigin:
                 self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
         # The retention waits for a timer, by which all that share a blob have pinned it.
         self._review_at = now if self.jobs else None
-        return [effect for job in self.jobs.values() for effect in self._collection.pin(job)]
+        return [effect for job in self.jobs.values() for effect in self._collection.pin(job, now)]
 
     # --- orders ---------------------------------------------------------------------------------
 
@@ -289,7 +310,8 @@ class StandingOrigin:
         if job is None or job.row.order.job != report.job or node not in job.members:
             return [self._courier.send(node, StandingStop(report.job, discard=True), now)]
         member = job.members[node]
-        effects = self._on_state(job, member, report, now)
+        effects = self._on_version(job, member, report, now)
+        effects += self._on_state(job, member, report, now)
         known: list[JobId] = []
         for outcome in report.outcomes:
             if number := member.numbers.get(outcome.task):
@@ -305,6 +327,23 @@ class StandingOrigin:
         effects += self._collection.forget_confirmed(job, member, report, now)
         return [*effects, *self._fetch(job, member, now)]
 
+    def _on_version(
+        self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
+    ) -> list[Effect]:
+        """Record a member's latest order, and outbid it if it stands in the way of a replacement.
+
+        A program that is later than the user's last replacement stays, so that restoring a backup
+        does not bring back an old program.
+        """
+        issued_at = report.issued_at or 0
+        if member.ordered <= report.ordered < _VERSION_END and issued_at < _DATE_END:
+            member.ordered = report.ordered
+            member.issued_at = report.issued_at
+        is_outdated = job.is_replaced or (member.issued_at or 0) < job.row.replaced_at
+        if is_outdated and member.conflicts_with(job.row.order) and not job.row.stopped:
+            return self._issue(job, job.row.order, now)
+        return []
+
     def _on_state(
         self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
     ) -> list[Effect]:
@@ -312,7 +351,6 @@ class StandingOrigin:
         member.heard_at = now
         member.waiting = report.waiting
         member.uncollected = report.uncollected
-        member.ordered = max(member.ordered, report.ordered)
         is_behind = report.ordered < job.row.order.version and not job.row.stopped
         state = "ordered" if is_behind else report.state
         if job.row.stopped and report.state == "stopped":
@@ -337,6 +375,8 @@ class StandingOrigin:
         for outcome in (urgent or list(member.announced.values()))[:FETCH_WINDOW]:
             if job.is_full:
                 member.code = "sink-full"
+            elif job.repair_code == "store-full":  # Later results would take the repair's room.
+                member.code = "store-full"
             elif outcome.task not in member.fetching:
                 member.fetching[outcome.task] = set(outcome.cids)
                 priority = URGENT_PRIORITY if outcome.urgent else job.row.order.spec.priority

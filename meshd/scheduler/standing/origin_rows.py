@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 import msgspec
@@ -37,6 +38,8 @@ class StandingRow(msgspec.Struct, frozen=True, array_like=True):
     """The number of the last result whose blobs have been released."""
     expired: int = 0
     """Number of results up to `released` that the retention has deleted since a user last did."""
+    replaced_at: Instant = 0
+    """The time of a user's latest replacement, even by the same program, or 0 if there was none."""
 
 
 class MemberRow(msgspec.Struct, frozen=True, array_like=True):
@@ -101,6 +104,14 @@ class MemberProgress:
     """The number of each of the node's results by its task, which identifies a repeated one."""
     ordered: int = 0
     """The highest version of the program that the node has reported."""
+    issued_at: Instant | None = None
+    """The `issued_at` of the order with that version."""
+
+    def conflicts_with(self, order: StandingOrder) -> bool:
+        """Return whether the node has another order, because of which it ignores this one."""
+        if self.ordered == order.version:
+            return self.issued_at not in (None, order.issued_at)
+        return self.ordered > order.version
 
     @property
     def state(self) -> str:
@@ -112,6 +123,23 @@ class MemberProgress:
 
     def persist(self) -> Persist:
         return Persist(self.key, msgpack.encode(self.row))
+
+
+@dataclass(slots=True)
+class BlobRepair:
+    """The attempts to fetch a lacking blob from a job's members. Times are on the steady clock."""
+
+    silent_since: Instant
+    """The start of the repair, or the latest failure that was not a timeout."""
+    asked: NodeId | None = None
+    """The member that the running fetch names, or None while no fetch runs."""
+    retry_at: Instant = 0
+    """The time of the next fetch, if none runs."""
+    failures: int = 0
+    code: str = ""
+    """The reason why the latest fetch has failed, or "" if none has."""
+    denials: Counter[NodeId] = field(default_factory=Counter)
+    """Number of times that each member has proved to have no good copy."""
 
 
 @dataclass(slots=True)
@@ -129,8 +157,13 @@ class StandingJob:
     """The sum of `sizes`."""
     lacking: set[Cid] = field(default_factory=set)
     """The blobs of the program and of unreleased results that were damaged or have vanished."""
-    repairing: set[Cid] = field(default_factory=set)
-    """The lacking blobs that are being fetched from members."""
+    repairing: dict[Cid, BlobRepair] = field(default_factory=dict)
+    """The lacking blobs that are being fetched from members, or wait for a retry."""
+    is_replaced: bool = False
+    """Whether a user has replaced the program since this node started.
+
+    No member can then have a later program, whatever the clock has shown.
+    """
 
     @property
     def last(self) -> int:
@@ -149,15 +182,26 @@ class StandingJob:
 
     @property
     def pins(self) -> list[Cid]:
-        """The blobs that this job has pinned or is repairing, once for each reference."""
-        return [*(cid for cid in self.cids if cid not in self.lacking), *sorted(self.repairing)]
+        """The blobs that this job has pinned or is fetching again, once for each reference."""
+        fetching = (cid for cid, repair in self.repairing.items() if repair.asked)
+        return [*(cid for cid in self.cids if cid not in self.lacking), *fetching]
 
     @property
-    def readable(self) -> int:
-        """The number of the last result before the first that is being repaired."""
+    def repair_code(self) -> str:
+        """The reason why the repair of a result has to be retried, or "" if none has."""
+        program = self.row.order.spec.cids
+        codes = [repair.code for cid, repair in self.repairing.items() if cid not in program]
+        return "store-full" if "store-full" in codes else next(filter(None, codes), "")
+
+    @property
+    def awaited(self) -> list[CollectedResult]:
+        """The unreleased results that are being repaired, oldest first."""
         results = self.unreleased if self.repairing else ()
-        waiting = (each for each in results if not self.repairing.isdisjoint(each.outcome.cids))
-        return next((each.number - 1 for each in waiting), self.last)
+        return [each for each in results if not self.repairing.keys().isdisjoint(each.outcome.cids)]
+
+    def readable_after(self, cursor: int) -> int:
+        """Return the number up to which a reader can go on before a result that is in repair."""
+        return next((each.number - 1 for each in self.awaited if each.number > cursor), self.last)
 
     @property
     def has_ended(self) -> bool:
