@@ -212,3 +212,27 @@ def test_a_node_that_is_gone_or_revoked_is_not_counted_as_running(tmp_path: Path
     finally:
         for home in (ground, sat):
             meshd("down", home=home)
+
+
+def test_a_version_is_provisional_until_the_nodes_have_reported(tmp_path: Path) -> None:
+    ground = tmp_path / "ground"
+    satellite = tmp_path / "satellite"
+    job = Job(command=["cat"])
+    try:
+        up(ground, "--allow-command")
+        member = up(satellite, "--allow-command")
+        assert meshd("connect", member["addresses"][0], home=ground).code == 0
+        until(lambda: sum(bool(node["slots"]) for node in Mesh(ground).nodes()) == 2, WITHIN_S)
+        Mesh(ground).start_standing("copy", job, "*", [member["id"]])
+        until(lambda: Client(ground).get("/v1/standing/copy")["nodes"][0]["version"], WITHIN_S)
+        flags = ("--home", str(ground), "--published", "*", "--on", member["id"], "--replace")
+        unchanged = meshd("standing", "run", "copy", *flags, "--", "cat")
+        assert unchanged.code == 0 and "backup" not in unchanged.err
+        meshd("down", home=ground)
+        meshd("down", home=satellite)
+        up(ground, "--allow-command")
+        replaced = meshd("standing", "run", "copy", *flags, "--", "wc")
+    finally:
+        meshd("down", home=ground)
+        meshd("down", home=satellite)
+    assert replaced.code == 0 and "may get a higher version" in replaced.err, replaced
