@@ -50,12 +50,6 @@ class FlowBlobs(Blobs):
     """Starts or continues a fetch's flow, and returns False if it has to request pieces."""
     on_scheduled: Callable[[], None]
     """Reports that fetches may have been suspended or removed."""
-    stored_size: Callable[[Cid], int | None]
-    """Returns the size of a stored blob."""
-
-    def _size_of(self, cid: Cid) -> int | None:
-        """Ask the store, because a flow sends no second request that would tell the size."""
-        return self.stored_size(cid)
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         has_answered = fetch.response_ns > 0
@@ -190,7 +184,6 @@ class BlobFlows:
         """Let the fetches of a host's new node become flows."""
         node.blobs.take_over = lambda fetch: self._take_over(host, node.blobs, fetch)
         node.blobs.on_scheduled = self._step_now
-        node.blobs.stored_size = lambda cid: host.blobs.size(cid)
 
     def settle(self) -> None:
         """Deliver what has flowed until now, before a fault is injected or links are measured."""

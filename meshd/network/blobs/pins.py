@@ -50,7 +50,6 @@ class PinSet:
     Attributes:
         size_bytes: The disk space of the stored blobs whose sizes are known.
         damaged_count: The number of blobs that were found damaged since the node started.
-        damaged_at: The steady time of the latest damage, or None if there was none.
     """
 
     def __init__(self, steady: SteadyClock | None = None) -> None:
@@ -67,7 +66,6 @@ class PinSet:
         self._lost: dict[Cid, int] = {}
         """The pin count of each damaged blob that is still referenced, without the user's pin."""
         self.damaged_count = 0
-        self.damaged_at: Instant | None = None
 
     def __contains__(self, cid: object) -> bool:
         return cid in self._pins
@@ -162,12 +160,11 @@ class PinSet:
         self._pins[cid] -= 1
         return [] if self._pins[cid] > 0 else self._release(cid)
 
-    def on_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
+    def on_damaged(self, cid: Cid) -> list[Effect]:
         """Record that the store has deleted a damaged blob, and report that once."""
         if cid in self._lost:
             return []
         self.damaged_count += 1
-        self.damaged_at = self._steady.read(now)
         note = Note(DAMAGED, {"cid": cid})
         if cid not in self._pins:
             return [note]

@@ -39,7 +39,7 @@ class Repairs:
 
     def on_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
         """Report a damaged blob, and request it from its source and from those who fetched it."""
-        effects = self.pins.on_damaged(cid, now)
+        effects = self.pins.on_damaged(cid)
         known = (self.pins.source_of(cid), *self._router.blob_holders.of(cid))
         requests = self.request(cid, known, now)
         return effects + requests if requests and self.pins.begin_repair(cid, now) else effects

@@ -41,7 +41,7 @@ def damaged(references: int) -> Blobs:
 def test_damage_is_reported_and_counted_once() -> None:
     blobs = damaged(1)
     assert blobs.handle(BlobDamaged(CID), T0) == []
-    assert (blobs.pins.damaged_count, blobs.pins.damaged_at) == (1, T0)
+    assert blobs.pins.damaged_count == 1
     assert want(blobs, ME) == [BlobFailed(CID, "blob-missing")]
 
 
