@@ -48,7 +48,7 @@ It is also the span of a forecast in a lattice, where a statement lives for at m
 QUEUE_CHANGE_MIN = 0.25
 """Fraction by which a queue must shrink before a node publishes that ahead of the next period.
 
-Every beacon is flooded to all nodes, so a long queue must not cause one for each of its shards.
+Every beacon is flooded for several hops, so a long queue must not cause one for each of its shards.
 """
 
 
