@@ -1,7 +1,7 @@
 """`ApplicationWorld`, a `World` whose hosts also run the daemon's streams and model serving.
 
-The code of `meshd/daemon/applications` runs unchanged on a `GuestLoop`. Only its surroundings are
-replaced: the driver, the blob store and the model worker.
+The code of `meshd/daemon/applications` and `meshd/apps` runs unchanged on a `GuestLoop`. Only its
+surroundings are replaced: the driver, the blob store and the model worker.
 """
 
 from __future__ import annotations

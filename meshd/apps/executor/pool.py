@@ -541,7 +541,7 @@ class ExecutorPool:
             self._effects.append(ExecutorReport("waiting", self.name, message=message))
 
     def _submit(self, index: int, able: list[Candidate], now: PoolTime) -> None:
-        """Submit the job of one worker, limited to these nodes, which also rules out stealing."""
+        """Submit the job of one worker, limited to these nodes, of which any may steal it."""
         self._numbers += 1
         job = JobId(f"{self.name}-{self._numbers}")
         nodes = tuple(dict.fromkeys(each.node for each in able))[:WORKERS_MAX]

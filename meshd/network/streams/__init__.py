@@ -1,6 +1,5 @@
 """Reliable byte streams between programs on two nodes, written sans-I/O.
 
-`connection` implements a TCP-like ordered stream on top of the mesh's packets. `exposure` decides
-which hosts and ports other nodes may reach through a tunnel. `meshd.daemon.applications` does the
-I/O for both.
+`connection` implements a TCP-like ordered stream on top of the mesh's packets. `admission` decides
+which new streams a daemon accepts. `meshd.daemon.applications.streams` does the I/O for both.
 """

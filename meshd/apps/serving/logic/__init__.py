@@ -1,4 +1,4 @@
-"""Decision logic for model serving, written sans-I/O. `meshd.daemon.applications` does the I/O.
+"""Decision logic for model serving, written sans-I/O. `meshd.apps.serving` does the I/O.
 
 Each served model has a controller (`controller`), which looks up the satellites that pass over each
 place (`coverage`) and assigns the model's replicas to them (`assignments`). A client reads these
