@@ -15,6 +15,7 @@ from xdist.scheduler import LoadFileScheduling
 from meshd.base.telemetry import disable_telemetry
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.scheduler.placement import auction
+from tests import outside_data
 
 pytest_plugins = ["sim.pytest_plugin"]
 
@@ -31,6 +32,13 @@ os.environ[NO_PROGRESS_VARIABLE] = "1"
 # A shell lets what it starts in the background ignore Ctrl-C, and so would every program that a
 # test starts and interrupts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_configure() -> None:
+    try:
+        outside_data.folder()
+    except NotADirectoryError as error:
+        raise pytest.UsageError(str(error)) from None
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

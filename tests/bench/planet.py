@@ -26,6 +26,7 @@ from skyfield.toposlib import GeographicPosition
 from protocols.types import SECOND
 from sim.outcomes.outcome import Outcome
 from sim.report.run_folder import read_outcome
+from tests import outside_data
 from tests.bench import planet_day
 from tests.bench.planet_day import DATA, ELEVATION_DEG, FILTER_S, PICTURE_EVERY_S, pictures
 
@@ -35,8 +36,9 @@ AFTER_S = 43_200
 
 def show(console: Console, duration: str = "24h") -> None:
     """Run the experiment and print its figures, unless the fleet's data is absent."""
-    if not DATA.is_dir():
-        console.print(f"skipped: {DATA} is absent")
+    needed = ("data/planet/fleet-2022-06-22.tle", "data/planet/stations.csv")
+    if reason := outside_data.reason_to_skip(*needed):
+        console.print(f"Skipped: {reason}.")
         return
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "run"

@@ -13,9 +13,9 @@ from random import Random
 from typing import NamedTuple
 
 from sim.experiment import ExperimentMesh
-from tests.bench.measure import ROOT
+from tests import outside_data
 
-DATA = ROOT.parent / "shared" / "data" / "planet"
+DATA = outside_data.path("data/planet")
 """The folder with the fleet's orbital elements and its stations."""
 
 ELEVATION_DEG = 10.0

@@ -25,12 +25,13 @@ from meshd.orbits.contacts.topology_metrics import topology_metrics
 from meshd.orbits.sky import CITIES, Sky, find_city
 from meshd.routing import snapshot_route
 from protocols.types import HOUR, MILLISECOND, MINUTE, Instant
+from tests import outside_data
 from tests.bench.measure import ROOT, in_a_process, memory_peak_mb
 
 BUNDLED = ROOT / "sim" / "experiments" / "oneweb-2025-09-23.tle"
 """The OneWeb catalogue that comes with the simulator."""
 
-REAL = ROOT.parent / "shared" / "catalog" / "starlink-2025-09-23.tle"
+REAL = outside_data.path(outside_data.STARLINK)
 """Starlink's catalogue, which is not part of the repository. It is used if it exists."""
 
 STATIONS = 100
@@ -64,7 +65,10 @@ FIGURES = {
 
 def show(console: Console) -> None:
     """Print the figures for Starlink's catalogue if it is present, and otherwise for OneWeb's."""
-    file = REAL if REAL.exists() else BUNDLED
+    reason = outside_data.reason_to_skip(outside_data.STARLINK)
+    if reason:
+        console.print(f"Using OneWeb's catalogue, because {reason}.")
+    file = BUNDLED if reason else REAL
     figures = in_a_process("topology", file)
     table = Table(f"{file.name}, {figures['satellites']:,} satellites", box=None)
     table.add_column("result", justify="right", no_wrap=True)

@@ -21,9 +21,10 @@ from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from sim.scenario.hardware import Computer
 from sim.scenario.wfformat import read_workflow
 from sim.scenario.workflow_job import declared
+from tests import outside_data
 
-RECORDED = Path(__file__).parents[3] / "shared" / "data" / "workflows"
-"""The folder with three runs from wfcommons/WfInstances, which are not part of this project."""
+RECORDED = "data/workflows/*.json*"
+"""The runs from wfcommons/WfInstances among the outside data."""
 
 PLATFORM = Platform(Computer(0), (Computer(1),) * 12, 2e7, 2e7, 1e10)
 """The mesh as HEFT sees it. It only decides how long a replay is given."""
@@ -49,9 +50,9 @@ def replay(path: Path, seed: int = 1) -> Outcome:
 
 def show(console: Console, paths: Iterable[Path] = ()) -> None:
     """Print the time and the ground traffic of each workflow, beside what they could be."""
-    paths = list(paths) or sorted(RECORDED.glob("*.json*"))
+    paths = list(paths) or sorted(outside_data.folder().glob(RECORDED))
     if not paths:
-        console.print(f"Skipped: put workflows from wfcommons/WfInstances into {RECORDED}.")
+        console.print(f"Skipped: {outside_data.reason_to_skip(RECORDED)}.")
         return
     table = Table(title="Workflows on 12 satellites with one slot each, behind a link of 20 Mbit/s")
     table.add_column("workflow")

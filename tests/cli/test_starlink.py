@@ -4,7 +4,6 @@ import json
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
@@ -16,8 +15,9 @@ from meshd.host.adapters.sky_files import load_stations
 from meshd.host.adapters.starlink_api import API_ATTEMPTS_MAX, StarlinkAccount, Terminal
 from meshd.orbits.sky import sky_from_preset
 from protocols.errors import MeshError
+from tests import outside_data
 
-DESCRIPTION = Path(__file__).parents[3] / "shared/data/starlink/public-api-v2.openapi.json"
+DESCRIPTION = "data/starlink/public-api-v2.openapi.json"
 SECRET = "a+b&c=d/é"
 NICKNAMES = ["=1+1", "Total", "Mine, shaft\n2", "Pier", "pier", "/var", "東京"]
 
@@ -120,9 +120,9 @@ def test_every_placed_terminal_becomes_a_station_across_pages_tokens_and_a_rate_
     assert server.tokens == 3
 
 
-@pytest.mark.skipif(not DESCRIPTION.exists(), reason="needs SpaceX's OpenAPI description")
+@outside_data.needs(DESCRIPTION)
 def test_the_requests_and_the_servers_responses_follow_the_description_of_spacex(server):
-    description = json.loads(DESCRIPTION.read_text())
+    description = json.loads(outside_data.path(DESCRIPTION).read_text())
     terminals(server)
     assert len(server.exchanges) == 9
     for url, body in server.exchanges:

@@ -13,8 +13,9 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.emulator.measured import ONE_WAY_MS_MAX, TRACE_MS_MAX, read_link_trace
 from sim.emulator.schedule import LinkTrace
+from tests import outside_data
 
-LEOCC = Path(__file__).parents[3] / "shared" / "data" / "leocc"
+LEOCC = outside_data.path("data/leocc")
 
 
 def test_each_line_lets_one_packet_through_in_the_millisecond_that_it_ends(tmp_path: Path) -> None:
@@ -80,7 +81,7 @@ def test_a_damaged_xz_file_is_refused(ending: bytes, tmp_path: Path) -> None:
         read_link_trace(tmp_path)
 
 
-@pytest.mark.skipif(not LEOCC.is_dir(), reason="LeoCC's recording of Starlink is absent")
+@outside_data.needs("data/leocc/capacity.txt*", "data/leocc/delay.txt*")
 def test_the_recording_of_starlink_keeps_every_packet() -> None:
     trace = read_link_trace(LEOCC)
     assert len(trace.rates_bps) == 120_052

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import random
 from itertools import pairwise
-from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
@@ -28,17 +27,13 @@ from meshd.queries.timeline import Timeline, timeline_of
 from meshd.routing.shortest_path import DELAY, ENERGY, HOPS, Objective, snapshot_route
 from protocols.errors import InputError
 from protocols.types import HOUR, MICROSECOND, MILLISECOND, MINUTE, SECOND, Instant
+from tests import outside_data
 
 T0 = parse_time("2026-06-28T12:00:00Z")
 """Start of the contact plans that do not come from Hypatia."""
 
 STEP = SECOND // 10
 """Hypatia's sampling interval, 100 ms."""
-
-SHARED = Path(__file__).parents[3] / "shared"
-"""Optional folder of reference data beside the repository."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
 class Golden(NamedTuple):
@@ -159,9 +154,11 @@ def test_paths_change_in_the_same_tenth_of_a_second_as_hypatias(
     assert (min(rtts), max(rtts), sum(rtts) / len(rtts)) == pytest.approx(golden.rtt_ms, abs=1e-3)
 
 
-@needs_shared
+@outside_data.needs(
+    "reference/networkx_path_1173_to_1241.txt", "reference/networkx_rtt_1173_to_1241.txt"
+)
 def test_manila_dalian_against_hypatias_own_files(hypatia: dict[str, ContactPlan]) -> None:
-    folder = SHARED / "reference"
+    folder = outside_data.path("reference")
     timeline = hypatia_timeline(hypatia, GOLDEN[0])
     lines = (folder / "networkx_path_1173_to_1241.txt").read_text().split()
     paths = [line.split(",") for line in lines]
@@ -176,9 +173,9 @@ def test_manila_dalian_against_hypatias_own_files(hypatia: dict[str, ContactPlan
         )
 
 
-@needs_shared
+@outside_data.needs("reference/city_pairs.json")
 def test_the_committed_numbers_are_the_shared_ones() -> None:
-    pairs = json.loads((SHARED / "reference/city_pairs.json").read_text())
+    pairs = json.loads(outside_data.path("reference/city_pairs.json").read_text())
     for golden, pair in zip(GOLDEN, pairs, strict=True):
         paths = {at: "" if path == "Unreachable" else path for at, path in pair["paths"]}
         assert golden.paths == paths

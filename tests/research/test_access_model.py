@@ -18,6 +18,7 @@ from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.research.access_fit import fit_access, group_medians
 from sim.research.round_trips import RoundTrips
 from sim.scenario.files import parse_scenario, read_scenario, to_toml
+from tests import outside_data
 from tests.research.conftest import IRIDIUM
 
 START = 1_767_268_812 * SECOND
@@ -26,7 +27,7 @@ START = 1_767_268_812 * SECOND
 PROFILE = AccessProfile(15, 6, 20, 10, 30, 300, 40, 0.3, 0.01, 20, 5)
 """A profile that has every effect."""
 
-MEASURED = Path(__file__).parents[3] / "shared" / "data" / "measured"
+MEASURED = outside_data.path("data/measured")
 """The folder of real traces, which are not part of the project."""
 
 SCENARIO = """
@@ -155,7 +156,11 @@ def test_path_and_terminals_add_the_profile_once(meshsim: Callable[..., Any]) ->
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not MEASURED.exists(), reason="the real traces are not here")
+@outside_data.needs(
+    "data/measured/mmsys24-seattle-first-6000.txt",
+    "data/leocc/capacity.txt*",
+    "data/leocc/delay.txt*",
+)
 def test_the_first_half_of_a_real_trace_predicts_the_second(meshsim: Callable[..., Any]) -> None:
     trace = str(MEASURED / "mmsys24-seattle-first-6000.txt")
     places = ("--terminal", "48.5,-123.4", "--pop", "Seattle", "--constellation", "starlink-1")

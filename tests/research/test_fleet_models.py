@@ -41,8 +41,9 @@ from protocols.types import MINUTE, SECOND
 from sim.research.fleet import crowding, heat, lifetime, night_sky, power
 from sim.research.fleet.assumptions import DEFAULTS, AssumptionReader, with_value
 from sim.research.fleet.shells import YEAR, Eclipses, StudiedFleet, eclipses_of, is_ring
+from tests import outside_data
 
-DATA = Path(__file__).parents[3] / "shared" / "data"
+DATA = outside_data.path("data")
 """The folder of reference data, which is not part of the repository."""
 
 CRAFT = power.power_model(AssumptionReader(DEFAULTS))
@@ -57,8 +58,8 @@ def assuming(changes: dict[str, Any]) -> AssumptionReader:
 
 
 def reference_rows(name: str) -> list[dict[str, str]]:
-    if not (DATA / name).is_file():
-        pytest.skip(f"{name} is absent")
+    if reason := outside_data.reason_to_skip(f"data/{name}"):
+        pytest.skip(reason)
     return list(csv.DictReader((DATA / name).read_text(encoding="utf-8").splitlines()))
 
 

@@ -12,8 +12,9 @@ from meshd.host.adapters.craft_files import read_craft
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.errors import InputError
 from sim.research.telemetry_tables import read_telemetry
+from tests import outside_data
 
-BUPT1 = Path(__file__).parents[3] / "shared" / "data" / "bupt1"
+BUPT1 = outside_data.path("data/bupt1")
 
 STRUCTURE_J_K = 3_000
 COMPUTER_J_K = 60
@@ -107,7 +108,7 @@ def test_an_ambiguous_table_is_refused_with_its_cause(tmp_path, header, row, cau
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not BUPT1.is_dir(), reason="the telemetry of BUPT-1 is absent")
+@outside_data.needs("data/bupt1/*.csv")
 def test_the_manual_reports_the_errors_on_a_satellite_in_orbit(meshsim):
     options = ("--columns", "TIME,I_Atlas200DK-B:mA,TEMP", "--volts", "12.1", "--fit", "b.toml")
     found = meshsim("validate", *map(str, BUPT1.glob("*.csv")), "--craft", "cubesat", *options)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import statistics
-from pathlib import Path
 
 import networkx
 import pytest
@@ -23,6 +22,7 @@ from meshd.queries.timeline import valid_until
 from meshd.routing import snapshot_route
 from protocols.errors import NotFound
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
+from tests import outside_data
 
 T0 = parse_time("2026-06-28T12:00:00Z")
 """Start of the contact plans under test."""
@@ -32,11 +32,6 @@ NAMES = ("London", "New York", "Sydney", "Tokyo", "Sao Paulo", "Johannesburg")
 
 CITIES = [find_city(name) for name in NAMES]
 """The ground stations of the cities in `NAMES`."""
-
-SHARED = Path(__file__).parents[3] / "shared"
-"""Optional folder of reference data beside the repository."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
 @pytest.fixture(scope="module")
@@ -175,10 +170,10 @@ def test_plan_links_of_one_site_and_of_all() -> None:
     assert len(all_links) > 100
 
 
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
 def test_london_to_sydney_over_the_real_catalogue() -> None:
-    catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
+    catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     sky = sky_from_catalog(catalog, CITIES)
     at = parse_time("2025-09-23T12:00:00Z")
     answer = plan_route(sky, policy_for(sky), "London", "Sydney", at)

@@ -15,8 +15,9 @@ from sim.experiment import run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from sim.world import World
+from tests import outside_data
 
-WEEK = Path(__file__).parents[3] / "shared" / "data" / "week"
+WEEK = outside_data.path("data/week")
 SATELLITES = 24
 JOB_HOURS = range(0, 24, 3)
 
@@ -77,7 +78,7 @@ def moves_ns(outcome: Outcome) -> list[tuple[str, int]]:
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.skipif(not WEEK.exists(), reason="../shared is not here")
+@outside_data.needs(*(f"data/week/{name}.tle.gz" for each in FLEETS.values() for name in each[:2]))
 @pytest.mark.parametrize(("fleet", "strays"), [("planet", set()), ("starlink", {"STARLINK-37507"})])
 def test_old_elements_cost_no_job_and_no_node_within_the_tolerance(
     fleet: str, strays: set[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

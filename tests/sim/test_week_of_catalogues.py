@@ -16,8 +16,9 @@ from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
 from sim.world import World
+from tests import outside_data
 from tests.sim.modes.drawn_traffic import scenario_with
-from tests.sim.test_stale_elements import SATELLITES, WEEK, element_sets
+from tests.sim.test_stale_elements import SATELLITES, element_sets
 
 DAYS = range(6)
 LAUNCH_DAY = 2
@@ -93,7 +94,7 @@ def first_chance(topology: Topology, arrivals: Arrivals, name: str, at: Instant)
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.skipif(not WEEK.exists(), reason="../shared is not here")
+@outside_data.needs(*(f"data/week/planet-2026-07-{19 + day}.tle.gz" for day in DAYS))
 def test_a_week_of_changes_needs_no_restart_and_fails_no_job(tmp_path: Path) -> None:
     scenario, launched, retired = week_of_jobs(tmp_path)
     topology = build_topology(scenario, tmp_path)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import random
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -28,6 +27,7 @@ from meshd.orbits.sky import (
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, light_time
+from tests import outside_data
 
 T0 = parse_time("2026-06-28T12:00:00Z")
 """The start of the planning window in these tests."""
@@ -37,11 +37,6 @@ CITIES = [
     for name in ("London", "New York", "Sydney", "Tokyo", "Sao Paulo", "Johannesburg")
 ]
 """The ground stations in these tests, spread over both hemispheres."""
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional directory beside the repository that holds real satellite catalogues."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
 @pytest.fixture(scope="module")
@@ -375,12 +370,12 @@ def test_nearest_joins_a_shell_without_its_slots() -> None:
     assert overlapping.open_at(T0 + 7 * MINUTE) == plan.open_at(T0 + 7 * MINUTE)
 
 
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
 def test_nearest_joins_the_real_catalogue() -> None:
     import networkx
 
-    catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
+    catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     sky = sky_from_catalog(catalog, CITIES)
     at = parse_time("2025-09-23T12:00:00Z")
     plan = build_plan(sky, policy_for(sky), at, at + 5 * MINUTE)
@@ -392,10 +387,10 @@ def test_nearest_joins_the_real_catalogue() -> None:
     assert max(map(len, networkx.connected_components(graph))) > 0.999 * sky.n_satellites
 
 
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
 def test_nearest_changes_few_links_over_two_hours_and_a_block_join() -> None:
-    catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
+    catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     sky = sky_from_catalog(catalog)
     at = parse_time("2025-09-23T13:00:00Z")
     plan = build_plan(sky, policy_for(sky), at, at + 2 * HOUR)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
-from pathlib import Path
 
 import networkx
 import numpy as np
@@ -25,11 +24,7 @@ from meshd.orbits.sky import (
     sky_from_preset,
 )
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional directory beside the repository that holds real satellite catalogues."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
+from tests import outside_data
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +34,7 @@ def irregular() -> Sky:
 
 @pytest.fixture(scope="module")
 def starlink() -> Sky:
-    text = (SHARED / "catalog/starlink-2025-09-23.tle").read_text()
+    text = outside_data.path(outside_data.STARLINK).read_text()
     return sky_from_catalog(parse_catalog(text))
 
 
@@ -249,7 +244,7 @@ def test_shells_without_slots_become_one_mesh(preset: str) -> None:
 
 
 @pytest.mark.extended
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
 def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
     """Starlink stays connected across a block boundary, with few idle terminals and low churn."""
@@ -266,12 +261,12 @@ def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
         assert figures.acquisitions_per_satellite_hour <= 0.4
 
 
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
 def test_tiny_noise_changes_no_link_of_starlink(starlink: Sky) -> None:
     policy = policy_for(starlink)
     block = NOON // BLOCK_NS
-    text = (SHARED / "catalog/starlink-2025-09-23.tle").read_text()
+    text = outside_data.path(outside_data.STARLINK).read_text()
     nudged = [
         replace(e, line1="", line2="", raan_deg=e.raan_deg + 1e-9, bstar=e.bstar)
         for e in parse_catalog(text).elements

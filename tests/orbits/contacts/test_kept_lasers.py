@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import networkx
 import numpy as np
@@ -17,11 +16,12 @@ from meshd.orbits.sky import Elements, Sky, find_city, sky_from_preset
 from meshd.orbits.sky.changes import NewElements, Retirement, SkyChange
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from protocols.types import HOUR, MINUTE, SECOND, Instant
+from tests import outside_data
 from tests.bench.sky_updates import measure
 from tests.orbits.contacts.skies import NOON, irregular_elements, laser_possible, sky_of
 
-WEEK = Path(__file__).parents[4] / "shared" / "data" / "week"
-"""The optional directory beside the repository that holds catalogues of consecutive days."""
+WEEK = outside_data.path("data/week")
+"""The folder of the outside data that holds catalogues of consecutive days."""
 
 BASE = sky_of(irregular_elements())
 """A catalogue of about 250 satellites."""
@@ -165,7 +165,7 @@ def test_kept_pairs_give_way_gradually_and_are_gone_after_a_day() -> None:
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.skipif(not WEEK.exists(), reason="../shared is not here")
+@outside_data.needs(*(f"data/week/starlink-2026-05-{day}.tle.gz" for day in (26, 27, 28)))
 def test_starlinks_daily_catalogues_keep_their_links_and_their_routes() -> None:
     files = sorted(map(str, WEEK.glob("starlink-*.tle.gz")))
     assert len(files) > 2

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 from skies import NOON, SHELLS, irregular_elements, sky_of
 
@@ -11,11 +9,7 @@ from meshd.orbits.contacts.shell_detection import structure_of
 from meshd.orbits.sky import parse_catalog, sky_from_catalog, sky_from_preset
 from meshd.orbits.sky.mean import mean_elements
 from meshd.orbits.sky.presets import shells_of
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional directory beside the repository that holds real satellite catalogues."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
+from tests import outside_data
 
 
 def test_shells_of_a_generated_catalogue_are_recognised() -> None:
@@ -47,7 +41,7 @@ def test_walker_shells_of_a_preset_are_recognised(name: str) -> None:
     assert structure.planes == sum(planes for _, _, planes in named)
 
 
-@needs_shared
+@outside_data.needs(outside_data.STARLINK, "catalog/oneweb-2025-09-23.tle")
 @pytest.mark.parametrize(
     ("name", "shells", "in_shells", "in_planes", "planes"),
     [("starlink", 17, 7_945, 7_881, 416), ("oneweb", 1, 642, 642, 12)],
@@ -56,7 +50,7 @@ def test_structure_of_real_catalogues(
     name: str, shells: int, in_shells: int, in_planes: int, planes: int
 ) -> None:
     """The shell and plane counts equal those that independent prototypes found."""
-    text = (SHARED / f"catalog/{name}-2025-09-23.tle").read_text()
+    text = outside_data.path(f"catalog/{name}-2025-09-23.tle").read_text()
     sky = sky_from_catalog(parse_catalog(text))
     structure = structure_of(mean_elements(sky.satellites, NOON))
     assert len(structure.shells) == shells

@@ -6,7 +6,6 @@ import csv
 import io
 import json
 import xml.etree.ElementTree as ET
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,9 +20,7 @@ from meshd.orbits.sky.formats.tle import checksum
 from meshd.orbits.sky.propagate import satrec
 from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional folder of reference data next to the checkout."""
+from tests import outside_data
 
 FIELDS = {
     "OBJECT_NAME": str,
@@ -339,9 +336,9 @@ def resum(line: str) -> str:
     return line[:68] + str(checksum(line))
 
 
-@pytest.mark.skipif(not SHARED.exists(), reason="the real catalogue is not in this repository")
+@outside_data.needs(outside_data.STARLINK)
 def test_three_bad_sets_of_the_real_catalogue_cost_three() -> None:
-    lines = (SHARED / "catalog/starlink-2025-09-23.tle").read_text().splitlines()
+    lines = outside_data.path(outside_data.STARLINK).read_text().splitlines()
     lines[3 * 100 + 1] = lines[3 * 100 + 1][:40]
     lines[3 * 5_000 + 2] = lines[3 * 5_000 + 2][:-1] + "x"
     last = lines[3 * 8_324 + 2]

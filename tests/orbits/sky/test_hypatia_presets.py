@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import numpy as np
 import pytest
 
@@ -20,11 +18,7 @@ from meshd.orbits.sky.places import first_instant, place_in
 from meshd.orbits.sky.sky import Sky
 from protocols.errors import NotFound
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional folder of reference data next to the checkout."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
+from tests import outside_data
 
 
 def plan_of(sky: Sky, length_ns: int = SECOND) -> ContactPlan:
@@ -47,9 +41,9 @@ def test_the_digest_of_a_sky_is_that_of_release_0_1_0() -> None:
     assert digest == "c0de86704307aef80c1b47b1c1c9109bdd13b134103e487574fa45b0dc4a9792"
 
 
-@needs_shared
+@outside_data.needs("reference/cities100.csv")
 def test_the_cities_are_hypatias() -> None:
-    lines = (SHARED / "reference/cities100.csv").read_text().splitlines()
+    lines = outside_data.path("reference/cities100.csv").read_text().splitlines()
     rows = [
         f"{g},{s.name},{s.latitude_deg!r},{s.longitude_deg!r},0"
         for g, s in enumerate(hypatia_stations())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -26,6 +25,7 @@ from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, j2_rates_rad_s, mean_mot
 from meshd.orbits.sky.stations import ecef_km, geodetic, to_fixed, zenith
 from protocols.errors import InputError, NotFound
 from protocols.types import HOUR, MINUTE, SECOND
+from tests import outside_data
 
 VANGUARD = """1 00005U 58002B   00179.78495062  .00000023  00000-0  28098-4 0  4753
 2 00005  34.2682 348.7242 1859667 331.7664  19.3264 10.82419157413667
@@ -39,11 +39,6 @@ ISS = """1 25544U 98067A   14020.93268519  .00009878  00000-0  18200-3 0  5082
 
 BLUFFTON = GroundStation("Bluffton", 40.8939, -83.8917)
 """The ground station in the examples of Skyfield's documentation."""
-
-SHARED = Path(__file__).parents[4] / "shared"
-"""The optional folder of reference data next to the checkout."""
-
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
 @pytest.mark.parametrize(
@@ -236,9 +231,9 @@ def test_satellites_of_one_name_get_their_numbers_as_suffix() -> None:
 
 
 @pytest.mark.long
-@needs_shared
+@outside_data.needs(outside_data.STARLINK)
 def test_the_real_catalogue_loads_whole() -> None:
-    catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
+    catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     assert (len(catalog.elements), catalog.refused) == (8_325, ())
     sky = sky_from_catalog(catalog)
     assert len(sky.failures(np.array([parse_time("2025-09-23T12:00:00Z")]))) <= 5

@@ -2,7 +2,6 @@
 
 import csv
 import re
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -12,9 +11,10 @@ from meshd.host.offline_conjunctions import assess_files
 from meshd.queries.conjunctions.messages import parse_messages
 from meshd.queries.conjunctions.probability import assess, integrate_disc
 from protocols.errors import InputError
+from tests import outside_data
 from tests.queries.conjunctions.sample import MESSAGE
 
-CASES = Path(__file__).parents[4] / "shared" / "data" / "cara"
+CASES = outside_data.path("data/cara")
 
 # With equal errors on both axes, the squared distance has a noncentral chi-squared distribution.
 PROBABILITY = ncx2.cdf((10 / 40) ** 2, 2, (50 / 40) ** 2)
@@ -42,7 +42,7 @@ def test_the_integral_matches_the_closed_form_for_round_errors(sigma, direction,
     assert found == pytest.approx(expected, rel=1e-6, abs=0)
 
 
-@pytest.mark.skipif(not CASES.exists(), reason="../shared is not here")
+@outside_data.needs("data/cara/expected.csv", "data/cara/*.cdm")
 def test_nasas_cases_match_and_those_that_nasa_flags_have_a_warning():
     with (CASES / "expected.csv").open() as file:
         expected = {row["Conjunction_ID"]: row for row in csv.DictReader(file)}

@@ -4,7 +4,6 @@ import csv
 import lzma
 import random
 from itertools import combinations
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -15,9 +14,9 @@ from meshd.orbits.sky import Elements, Sgp4, parse_catalog, parse_time
 from meshd.queries.conjunctions.screening import join_screenings, screen, split_period
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
+from tests import outside_data
 
-DATA = Path(__file__).parents[4] / "shared" / "data"
-needs_shared = pytest.mark.skipif(not DATA.exists(), reason="../shared is not here")
+DATA = outside_data.path("data")
 START = parse_time("2026-03-10T12:00:00Z")
 
 
@@ -83,7 +82,7 @@ def test_screening_finds_what_brute_force_finds():
     assert_same_as_brute_force(crowd(1, 100), 70 * MINUTE + 30 * SECOND, 100.0, at_least=30)
 
 
-@needs_shared
+@outside_data.needs("data/catalogue/active-2026-03-10.csv.xz")
 @pytest.mark.long
 @pytest.mark.extended
 def test_screening_misses_nothing_among_real_satellites():
@@ -109,7 +108,7 @@ def test_docked_and_decayed_objects_are_named_instead_of_listed():
     assert (screening.approaches, screening.companions, screening.unscreened) == ([], {(0, 1)}, {2})
 
 
-@needs_shared
+@outside_data.needs("data/socrates/pairs.omm.json", "data/socrates/expected.csv")
 @pytest.mark.long
 def test_the_twenty_socrates_events_are_reproduced():
     pairs = [str(DATA / "socrates" / "pairs.omm.json")]
@@ -130,7 +129,7 @@ def test_the_twenty_socrates_events_are_reproduced():
         assert ours.relative_speed_km_s == pytest.approx(speed, abs=0.001)
 
 
-@needs_shared
+@outside_data.needs("data/socrates/iridium33-cosmos2251.tle")
 def test_the_collision_of_iridium_33_is_found():
     elements = [str(DATA / "socrates" / "iridium33-cosmos2251.tle")]
     (event,) = screen_files(elements, [], "2009-02-10T16:00:00Z", HOUR, 5.0).conjunctions

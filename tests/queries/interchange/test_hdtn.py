@@ -6,7 +6,6 @@ import json
 import lzma
 import random
 from itertools import permutations
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,9 +22,10 @@ from meshd.queries.query import RouteQuery
 from meshd.routing.fewest_hops import fewest_hops
 from protocols.errors import InputError, MeshError
 from protocols.types import MINUTE, SECOND
+from tests import outside_data
 
 T0 = WALKER_EPOCH
-NASA_PLANS = Path(__file__).parents[4] / "shared" / "data" / "hdtn"
+NASA_PLANS = outside_data.path("data/hdtn")
 """The folder with copies of the plans in HDTN's `module/router/contact_plans`, if there is one."""
 
 Entry = dict[str, Any]
@@ -85,7 +85,7 @@ def test_random_plans_give_the_earliest_arrival_in_the_fewest_hops(seed: int) ->
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not NASA_PLANS.is_dir(), reason="NASA's plans are not part of this project")
+@outside_data.needs("data/hdtn/*.json*")
 def test_nasas_plans_give_the_earliest_arrival_in_the_fewest_hops() -> None:
     for path in sorted(NASA_PLANS.iterdir()):
         data = lzma.decompress(path.read_bytes()) if path.suffix == ".xz" else path.read_bytes()
