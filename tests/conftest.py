@@ -19,6 +19,11 @@ from tests import outside_data
 
 pytest_plugins = ["sim.pytest_plugin"]
 
+# pytest explains a failed assertion in a shared helper only if the helper's package is registered.
+pytest.register_assert_rewrite(
+    *(f"tests.{folder.name}" for folder in Path(__file__).parent.iterdir() if folder.is_dir())
+)
+
 # Where changes are judged (CI), each is by the same examples; new ones are sought everywhere else.
 settings.register_profile("meshd", deadline=None, derandomize="CI" in os.environ)
 settings.load_profile("meshd")

@@ -12,18 +12,11 @@ import pytest
 
 from meshd.host.adapters.identity import load_or_create
 from tests import patience
-from tests.cli.conftest import MESHD, CommandRun, Homes, meshd
+from tests.cli.conftest import MESHD, Homes, meshd
+from tests.cli.refused_commands import assert_refused
 
 STRANGER = "12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
 """A valid node id that belongs to none of the test daemons."""
-
-
-def assert_refused(run: CommandRun, exit_code: int, code: str) -> None:
-    """Assert that a command failed with one stderr line ending in `code`, and no stdout."""
-    assert (run.code, run.out) == (exit_code, ""), run
-    assert run.err.startswith("meshd: ")
-    assert run.err.endswith(f" [{code}]\n")
-    assert run.err.count("\n") == 1
 
 
 # --- one daemon -------------------------------------------------------------------------------

@@ -17,16 +17,9 @@ from meshd.cli.job import cancel
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.examples import DIGITS
 from tests.cli.conftest import MESHD, Homes, meshd
-from tests.daemon.api.test_control import serving
+from tests.cli.job_files import ECHO, write
+from tests.daemon.api.fake_control import serving
 from tests.patience import until
-
-ECHO = """
-name = "echo"
-kind = "command"
-command = ["echo", "shard {shard} of {shards}"]
-shards = 3
-"""
-"""A job file with three shards, each of which prints its index."""
 
 UPPER = """
 name = "upper"
@@ -36,11 +29,6 @@ input = "words.txt"
 shards = 2
 """
 """A job file that converts words.txt to upper case in two shards."""
-
-
-def write(path: Path, text: str) -> str:
-    path.write_text(text)
-    return str(path)
 
 
 def test_command_job_runs_where_it_is_allowed(mesh: Homes, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from meshd.client.connection import Client
 from protocols.errors import InputError, NotFound
 from tests import patience
 from tests.cli.conftest import Homes, meshd, up
-from tests.cli.test_cli_daemons import assert_refused
+from tests.cli.refused_commands import assert_refused
 from tests.patience import until
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
-from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 
 from meshd.client.connection import Client
 from meshd.daemon.operations import OPERATIONS, describe
 from tests.cli.conftest import Homes, meshd
+from tests.cli.openapi_responses import check
 
 ECHO = 'name = "echo"\nkind = "command"\ncommand = ["echo", "hello"]\n'
 """A job file with one shard that prints "hello"."""
@@ -25,19 +24,6 @@ def test_the_description_is_openapi() -> None:
 def test_operations_have_names_of_their_own() -> None:
     names = [operation.name for operation in OPERATIONS]
     assert len(set(names)) == len(names)
-
-
-def check(path: str, answer: Any, method: str = "get") -> None:
-    """Check that a response matches its OpenAPI schema and has no undocumented fields."""
-    description = describe()
-    operation = description["paths"][path][method]
-    (success,) = (code for code in operation["responses"] if code != "default")
-    schema = operation["responses"][success]["content"]["application/json"]["schema"]
-    components = description["components"]["schemas"]
-    for component in components.values():
-        if component.get("type") == "object" and "properties" in component:
-            component["additionalProperties"] = False
-    Draft202012Validator({**schema, "components": description["components"]}).validate(answer)
 
 
 @pytest.fixture(scope="module")

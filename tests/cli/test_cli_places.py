@@ -7,8 +7,8 @@ from pathlib import Path
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from tests.cli.conftest import Homes, meshd
-from tests.cli.test_cli_jobs import ECHO, write
-from tests.cli.test_cli_openapi import check
+from tests.cli.job_files import ECHO, write
+from tests.cli.openapi_responses import check
 
 
 def test_each_candidate_of_a_shard_is_listed_with_its_reason(mesh: Homes, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import pytest
 from meshd.examples import DIGITS
 from tests import patience
 from tests.cli.conftest import MESHD, Homes, meshd
-from tests.cli.test_cli_daemons import assert_refused
+from tests.cli.refused_commands import assert_refused
 
 pytestmark = pytest.mark.long
 

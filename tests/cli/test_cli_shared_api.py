@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import meshd
-from tests.cli.test_cli_daemons import assert_refused
+from tests.cli.refused_commands import assert_refused
 
 
 def admit(operator: Path, permission: str, *more: str) -> str:

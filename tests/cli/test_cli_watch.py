@@ -23,7 +23,7 @@ from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import MeshError
 from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd
-from tests.cli.test_cli_daemons import assert_refused
+from tests.cli.refused_commands import assert_refused
 
 
 def api_client(home: Path) -> httpx.Client:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import platform
 import re
 import subprocess
 import sys
@@ -20,9 +19,8 @@ from meshd.base.python_version import python_version
 from meshd.client import Job, Mesh, Placement, Stage
 from meshd.client.connection import Client
 from protocols.errors import InputError, MeshError
-from protocols.features import IMAGE
-from protocols.platforms import image_platform_of
 from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd, up
+from tests.cli.image_support import OWN, runs_images
 from tests.host.images.image_builder import (
     Image,
     busybox_layer,
@@ -36,17 +34,11 @@ from tests.patience import until
 
 pytestmark = [pytest.mark.long, pytest.mark.linux, needs("busybox")]
 
-OWN = image_platform_of(platform.machine())
-
 
 def image_of(*entries, **config) -> Image:
     """Return busybox with a layer of these entries, and a program that no machine has."""
     greet = file("bin/greet", '#!/bin/sh\necho "hello ${*:-nobody}"\n', 0o755)
     return Image([busybox_layer(), layer(greet, *entries)], {"Env": ["PATH=/bin"], **config})
-
-
-def runs_images(mesh: Mesh) -> bool:
-    return any(node["me"] and IMAGE + OWN in node["features"] for node in mesh.nodes())
 
 
 @pytest.fixture

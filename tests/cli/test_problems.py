@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,11 +15,10 @@ from meshd.cli.problems import describe_group, describe_problem
 from meshd.client.connection import Client
 from meshd.node.health.dossiers import DOSSIER_ROW
 from tests.cli.conftest import WITHIN_S, meshd, up
+from tests.cli.node_problems import NAME, codes, fill
 from tests.patience import until
 
 PROBLEM = {"code": "c", "message": "m", "advice": "a", "age_s": 11_000.0, "witness": None}
-
-NAME = '<b>"sat"</b>'
 
 
 @pytest.mark.parametrize(
@@ -46,20 +44,6 @@ def homes(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
     yield station, satellite
     for home in (station, satellite):
         meshd("down", home=home)
-
-
-def fill(home: Path, folder: Path) -> None:
-    """Publish files until a store of 4 MiB refuses one."""
-    for number in range(8):
-        (path := folder / f"{number}.raw").write_bytes(os.urandom(450_000))
-        assert meshd("file", "publish", str(path), home=home).code == 0
-    (path := folder / "last.raw").write_bytes(os.urandom(450_000))
-    assert meshd("file", "publish", str(path), home=home).code != 0
-
-
-def codes(home: Path, name: str = NAME) -> list[str]:
-    rows = Client(home).get("/v1/nodes")
-    return [each["code"] for row in rows if row["name"] == name for each in row["problems"]]
 
 
 def has_stored(home: Path, code: bytes) -> bool:

@@ -21,7 +21,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_daemon import can_place_on, commands, completed, job_of, submit
+from tests.daemon.daemon_jobs import can_place_on, commands, completed, job_of, submit
 
 STEPS = 60
 """The number that the test program counts up to."""

@@ -17,8 +17,8 @@ from meshd.scheduler.jobs import splitter
 from meshd.scheduler.zones import roll_call
 from protocols.errors import MeshError
 from protocols.types import SECOND
+from tests.daemon.blocking_calls import call
 from tests.daemon.conftest import open_daemons, until
-from tests.daemon.test_lattice import call
 
 pytestmark = pytest.mark.long
 

@@ -18,8 +18,6 @@ from protocols.blob import Chunk
 from protocols.bounds import PUT_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.client import (
-    BLOB_PROTOCOL,
-    JOB_PROTOCOL,
     Failure,
     Get,
     Kept,
@@ -32,23 +30,9 @@ from protocols.client import (
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 from tests import patience
+from tests.daemon.client_streams import ask
 from tests.daemon.conftest import DaemonGroup
-from tests.host.adapters.test_client_requests import call, chunks
-
-STRANGER = NodeId("12D3KooWStranger")
-"""The peer id of the test client, which is not a member of the mesh."""
-
-
-async def ask(daemon: Daemon, *messages: Any) -> Any:
-    """Send one request on a libp2p client stream of the daemon and return its only response."""
-    blob = isinstance(messages[-1], Get | Chunk)
-    async with trio.open_nursery() as nursery:
-        protocol = BLOB_PROTOCOL if blob else JOB_PROTOCOL
-        caller = call(nursery, daemon.requests, protocol, STRANGER)
-        await caller.send(*messages)
-        await caller.stream.send_eof()
-        (answer,) = await caller.answer()
-    return answer
+from tests.host.adapters.client_harness import chunks
 
 
 async def put(daemon: Daemon, data: bytes) -> Cid:

@@ -6,62 +6,34 @@ from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
-from meshd.core import BlobStored, JobSubmitted, Note, PayloadArrived, PayloadOffered
+from meshd.core import BlobStored, Note, PayloadArrived, PayloadOffered
 from meshd.daemon import predictions
 from meshd.daemon.api.schema import NodeRequest, RouteEnds
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.host.config import Config
 from meshd.queries.query import RouteQuery
-from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
+from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND, JobId, PacketId
 from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
+from tests.daemon.daemon_jobs import (
+    EXAMPLE,
+    can_place_on,
+    commands,
+    completed,
+    job_of,
+    knows,
+    reaches,
+    submit,
+)
 
 CITIES = RouteEnds("London", "Sydney")
 """The endpoints of the route queries in these tests."""
-
-EXAMPLE = Path(__file__).parents[2] / "meshd/examples/digits"
-"""Directory of the digit-recognition example, with its model and images."""
-
-
-def commands(name: str, **work: object) -> Config:
-    """Return the configuration of a daemon with two slots that runs command jobs."""
-    return Config(name=name, allow_command=True, slots=2, **work)  # type: ignore[arg-type]
-
-
-def submit(daemon: Daemon, job: str, spec: JobSpec) -> None:
-    daemon.driver.post(JobSubmitted(JobId(job), msgspec.msgpack.encode(spec)))
-
-
-def job_of(daemon: Daemon, job: str) -> JobView | None:
-    return daemon.node.scheduler.coordinator.find(JobId(job))
-
-
-def completed(daemon: Daemon, job: str) -> bool:
-    view = job_of(daemon, job)
-    return view is not None and view.row.status is JobStatus.COMPLETED
-
-
-def knows(daemon: Daemon, *names: str) -> bool:
-    known = {member.presence.name for member in daemon.node.router.directory.members.values()}
-    return set(names) <= known
-
-
-def reaches(daemon: Daemon, other: Daemon) -> bool:
-    now = daemon.shared.clock.now()
-    return daemon.node.router.next_hop(other.identity.node_id, now) is not None
-
-
-def can_place_on(daemon: Daemon, other: Daemon) -> bool:
-    """Return whether `daemon` has a route to `other` and a recent load beacon from it."""
-    loads = daemon.node.scheduler.loads.view(daemon.shared.clock.now())
-    return other.identity.node_id in loads and reaches(daemon, other)
 
 
 async def test_a_chain_of_standing_links_carries_a_packet(group: DaemonGroup) -> None:

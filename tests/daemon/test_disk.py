@@ -13,7 +13,7 @@ from meshd.client.connection import Client
 from meshd.daemon.handlers.disk import DiskApi
 from protocols.errors import MeshError
 from tests.daemon.conftest import DaemonGroup, until
-from tests.host.adapters.test_blob_damage import flip
+from tests.host.adapters.damaged_blobs import flip
 
 
 async def test_the_parts_name_their_purposes_and_add_up_to_what_du_says(group: DaemonGroup) -> None:

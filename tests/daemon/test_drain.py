@@ -18,26 +18,13 @@ from meshd.daemon.api.schema import DrainAnswer
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.handlers.job_admission import check_candidates
 from meshd.examples import DIGITS
-from meshd.host.config import Config
 from meshd.queries.scene.schema import SceneRequest
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from tests.daemon.conftest import DaemonGroup, until
+from tests.daemon.daemon_star import star
 
 pytestmark = pytest.mark.long
-
-
-async def star(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
-    """Start a station without slots, linked to the nodes a and b."""
-    station = await group.up("station", Config(name="station", slots=0))
-    a = await group.up("a")
-    b = await group.up("b")
-    group.join(station, a)
-    group.join(station, b)
-    await until(
-        lambda: all(len(each.node.router.directory.members) == 3 for each in (station, a, b))
-    )
-    return station, a, b
 
 
 def drained_at(daemon: Daemon) -> list[str]:

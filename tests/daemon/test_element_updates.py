@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -18,26 +18,14 @@ from meshd.daemon.planner import PATCHED_MAX, ContactPlanner, PlanSource
 from meshd.demo.fleet import open_fleet
 from meshd.host.config import Config
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
-from meshd.orbits.sky import Elements, format_time
+from meshd.orbits.sky import format_time
 from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 from sim.drivers.clocks import SimClock, SimMissionClock
 from tests.daemon.conftest import DaemonGroup, until
-from tests.orbits.contacts.skies import NOON, irregular_elements, sky_of
-
-SETS = irregular_elements()[:120]
-"""The orbital elements of the 120 satellites used in these tests."""
-
-
-def newer(count: int, after: Instant = SECOND) -> tuple[Elements, ...]:
-    """Return newer element sets for the first `count` satellites, slightly ahead in their
-    orbits.
-    """
-    return tuple(
-        replace(e, epoch=e.epoch + after, mean_anomaly_deg=(e.mean_anomaly_deg + 0.1) % 360)
-        for e in SETS[:count]
-    )
+from tests.daemon.element_files import SETS, newer, omm
+from tests.orbits.contacts.skies import NOON, sky_of
 
 
 def apply_update(source: PlanSource, update: ElementUpdate, now: Instant) -> None:
@@ -133,27 +121,6 @@ async def test_of_two_updates_each_has_its_tick(sim_clock: SimClock) -> None:
         (40, early_digest),
         (50, late_digest),
     ]
-
-
-def omm(sets: tuple[Elements, ...]) -> str:
-    """Encode element sets as a JSON file in the Orbit Mean-Elements Message (OMM) format."""
-    return json.dumps(
-        [
-            {
-                "OBJECT_NAME": e.name,
-                "NORAD_CAT_ID": e.norad_id,
-                "EPOCH": format_time(e.epoch).rstrip("Z") + "000",
-                "MEAN_MOTION": e.mean_motion_rev_day,
-                "ECCENTRICITY": e.eccentricity,
-                "INCLINATION": e.inclination_deg,
-                "RA_OF_ASC_NODE": e.raan_deg,
-                "ARG_OF_PERICENTER": e.argp_deg,
-                "MEAN_ANOMALY": e.mean_anomaly_deg,
-                "BSTAR": 0.0,
-            }
-            for e in sets
-        ]
-    )
 
 
 @pytest.fixture

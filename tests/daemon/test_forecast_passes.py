@@ -26,7 +26,8 @@ from sim.scenario.files import scenario_from_mapping
 from sim.scenario.topology import build_topology
 from tests import patience
 from tests.daemon.conftest import until
-from tests.daemon.test_daemon import can_place_on, completed, submit
+from tests.daemon.daemon_jobs import can_place_on, completed, submit
+from tests.daemon.daemon_peers import peers
 
 PASS_MINUTES = 6
 PERIOD_MINUTES = 13
@@ -55,10 +56,6 @@ async def open_sky(
 
 async def start(fleet: DaemonFleet, name: str, **settings: Any) -> Daemon:
     return await fleet.start(name, Config(name=name, satellite=name, **settings))
-
-
-def peers(daemon: Daemon) -> int:
-    return sum(link.ready for link in daemon.node.neighbours.view())
 
 
 class Gate:

@@ -22,8 +22,11 @@ from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.ledger import Submitter
 from sim.replay import replay_recording
 from tests import patience
+from tests.daemon import operator_meshes
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_operators import fast_group, member, operator  # noqa: F401
+from tests.daemon.operator_meshes import member, operator
+
+fast_group = operator_meshes.fast_group
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +36,7 @@ async def submit(daemon: Daemon, *command: str, shards: int = 1) -> str:
     return (await daemon.api.jobs.submit(SubmitJobRequest(spec))).job
 
 
-async def test_narrowed_capabilities_are_one_user(fast_group: DaemonGroup) -> None:  # noqa: F811
+async def test_narrowed_capabilities_are_one_user(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme")
     a = await member(fast_group, "a", acme, allow_command=True)
     names = [await submit(a, "true")]

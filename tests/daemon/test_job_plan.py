@@ -13,7 +13,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.record import Beacon, Power
 from protocols.types import HOUR, SECOND
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_daemon import can_place_on, commands
+from tests.daemon.daemon_jobs import can_place_on, commands
 
 SPEC = JobSpec("sleep", "command", (ShardSpec(command=("sleep", "3")),) * 2, estimate_s=3.0)
 """A job of two shards that each sleep for three seconds."""

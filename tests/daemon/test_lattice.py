@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 from msgspec.structs import replace
 
 from meshd.client import Mesh
@@ -24,6 +22,7 @@ from meshd.host.config import Config
 from meshd.orbits.lattice import Avoid, Lattice, PathFinder
 from protocols.errors import MeshError
 from sim.replay import replay_recording
+from tests.daemon.blocking_calls import call
 from tests.daemon.conftest import open_daemons, until
 
 pytestmark = pytest.mark.long
@@ -70,10 +69,6 @@ def is_linked(fleet: DaemonFleet, path: list[str]) -> bool:
         a.node.neighbours.ready_link(b.context.me) and b.node.neighbours.ready_link(a.context.me)
         for a, b in pairs
     )
-
-
-async def call(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
-    return await trio.to_thread.run_sync(lambda: function(*arguments, **keywords))
 
 
 def through_tunnel(local_port: int, server: socket.socket) -> bytes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -21,8 +20,7 @@ from meshd.daemon.api.schema import (
     RecordsAnswer,
     RecordsRequest,
 )
-from meshd.daemon.daemon import Daemon, DaemonEnvironment
-from meshd.demo.fleet import open_fleet
+from meshd.daemon.daemon import Daemon
 from meshd.host.adapters.certificate_authority import BOOK, CARD, KEY, CertificateAuthority
 from meshd.host.adapters.identity import load_or_create
 from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text, read_trust
@@ -34,53 +32,18 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, JobId, NodeId
 from tests import patience
+from tests.daemon import operator_meshes
+from tests.daemon.client_streams import ask
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_clients import ask
-from tests.daemon.test_element_updates import SETS, omm
-from tests.host.adapters.test_client_requests import chunks
-from tests.orbits.contacts.skies import NOON
-
-START = NOON + 2 * MINUTE
-"""The mission time at which the daemons of these tests start."""
+from tests.daemon.element_files import SETS, omm
+from tests.daemon.operator_meshes import DAY, START, member, operator
+from tests.host.adapters.client_harness import chunks
 
 ACCEPTED = RecordsAnswer(taken=1)
 """The response to loading one valid record."""
 
-DAY = 24 * HOUR
-"""One day in nanoseconds."""
 
-
-@pytest.fixture
-async def fast_group(tmp_path: Path) -> AsyncIterator[DaemonGroup]:
-    """Daemons whose mission time runs 25 times as fast."""
-    shared = DaemonEnvironment.for_config(Config(epoch=format_time(START), speed=25.0))
-    async with trio.open_nursery() as nursery, open_fleet(shared, tmp_path / "homes") as fleet:
-        await nursery.start(shared.pool.run)
-        yield DaemonGroup(fleet)
-        nursery.cancel_scope.cancel()
-
-
-def operator(group: DaemonGroup, name: str, *satellites: str) -> CertificateAuthority:
-    return CertificateAuthority.init(group.folder.parent / name, name, satellites or ("*",))
-
-
-async def member(
-    group: DaemonGroup,
-    name: str,
-    *trusted: CertificateAuthority,
-    by: CertificateAuthority | None = None,
-    **config: object,
-) -> Daemon:
-    """Start a daemon with a certificate from `by`, or by default from its first trusted
-    operator.
-    """
-    home = group.fleet.home(name)
-    node = load_or_create(home / "identity.key").node_id
-    site = str(config.get("satellite", ""))
-    sealed, _ = (by or trusted[0]).certify(node, site, (), START - HOUR, DAY)
-    (home / CERTIFICATE).write_text(certificate_text(sealed))
-    trust = tuple(str(authority.folder / CARD) for authority in trusted)
-    return await group.up(name, Config(name=name, trust=trust, **config))  # type: ignore[arg-type]
+fast_group = operator_meshes.fast_group
 
 
 def linked(a: Daemon, b: Daemon) -> bool:

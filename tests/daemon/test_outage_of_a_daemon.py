@@ -16,7 +16,7 @@ from meshd.client.upload import upload
 from meshd.daemon.api.schema.outages import OutageCancellation, OutageRequest
 from meshd.examples import DIGITS
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_drain import star
+from tests.daemon.daemon_star import star
 
 pytestmark = pytest.mark.long
 

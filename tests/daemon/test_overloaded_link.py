@@ -34,7 +34,7 @@ from tests.bench.overload import (
 )
 from tests.cli.conftest import meshd
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_daemon import can_place_on, completed, knows, reaches, submit
+from tests.daemon.daemon_jobs import can_place_on, completed, knows, reaches, submit
 
 BYTES_S = RATE_MBPS * 1e6 / 8
 """The capacity of the slow link."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,45 +10,24 @@ import trio
 
 from meshd.cli.sky_signing import SIGNED, publish_as
 from meshd.client.connection import Client
-from meshd.daemon.api.schema import ElementsAnswer, ElementsRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.planner import ContactPlanner, PlanSource
 from meshd.host.config import Config
 from meshd.orbits.contacts import build_plan, policy_for
-from meshd.orbits.sky import Elements, format_time
+from meshd.orbits.sky import format_time
 from meshd.orbits.sky.changes import NewElements, NewStation
-from meshd.orbits.sky.element_schedule import TICK_NS, ElementUpdate, Provenance
+from meshd.orbits.sky.element_schedule import ElementUpdate, Provenance
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import HOUR, SECOND
+from tests.daemon import published_skies
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
-from tests.daemon.test_element_updates import SETS, newer, omm
-from tests.daemon.test_operators import START, member, operator
+from tests.daemon.element_files import SETS, newer, omm
+from tests.daemon.operator_meshes import member, operator
+from tests.daemon.published_skies import SOON, four, names_at, publish
 from tests.orbits.contacts.skies import NOON
-from tests.orbits.sky.test_versions import OSLO, T0, orbit, sky_of, version
+from tests.orbits.sky.sample_versions import OSLO, T0, orbit, sky_of, version
 
-SOON = NOON + TICK_NS
-"""The first instant at which a version can take effect."""
-
-
-@pytest.fixture
-async def group(tmp_path: Path) -> AsyncIterator[DaemonGroup]:
-    (tmp_path / "four.json").write_text(omm(tuple(SETS[:4])))
-    async with open_daemons(Config(epoch=format_time(START)), tmp_path / "homes") as fleet:
-        yield DaemonGroup(fleet)
-
-
-def four(group: DaemonGroup) -> tuple[str]:
-    return (str(group.folder.parent / "four.json"),)
-
-
-async def publish(daemon: Daemon, *sets: Elements, **options) -> ElementsAnswer:
-    documents = {"new.json": omm(sets)} if sets else {}
-    request = ElementsRequest(documents=documents, **({"publish": True} | options))
-    return await daemon.api.elements.load(request)
-
-
-def names_at(daemon: Daemon, at: int) -> set[str]:
-    return set(daemon.plan_source.at(at).sky.names)
+group = published_skies.group
 
 
 @pytest.mark.long

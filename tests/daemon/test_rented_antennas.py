@@ -20,8 +20,8 @@ from protocols.errors import InputError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MINUTE
 from tests.daemon.conftest import until
-from tests.daemon.test_daemon import can_place_on, completed, submit
-from tests.daemon.test_forecast_passes import peers
+from tests.daemon.daemon_jobs import can_place_on, completed, submit
+from tests.daemon.daemon_peers import peers
 
 NOON = parse_time("2026-06-28T12:00:00Z")
 

@@ -20,15 +20,15 @@ from meshd.orbits.sky.changes import NewElements, NewStation, Retirement
 from meshd.orbits.sky.element_schedule import TICK_NS
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, SECOND
-from tests.daemon import test_published_sky
+from tests.daemon import published_skies
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
-from tests.daemon.test_element_updates import SETS, newer, omm
-from tests.daemon.test_operators import member, operator
-from tests.daemon.test_published_sky import SOON, four, names_at, publish
+from tests.daemon.element_files import SETS, newer, omm
+from tests.daemon.operator_meshes import member, operator
+from tests.daemon.published_skies import SOON, four, names_at, publish
 from tests.orbits.contacts.skies import NOON
-from tests.orbits.sky.test_versions import LIMA, OSLO, T0, orbit, sky_of, version
+from tests.orbits.sky.sample_versions import LIMA, OSLO, T0, orbit, sky_of, version
 
-group = test_published_sky.group
+group = published_skies.group
 
 LINKS = """
 def links(sky, at):

@@ -24,8 +24,8 @@ from protocols.cid import cid_of
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
-from tests.daemon.test_element_updates import omm
-from tests.orbits.contacts.test_fair_antennas import FAIR, T0, sky_with, train
+from tests.daemon.element_files import omm
+from tests.orbits.contacts.polar_trains import FAIR, T0, sky_with, train
 
 
 @pytest.fixture

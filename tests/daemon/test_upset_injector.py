@@ -20,7 +20,7 @@ from meshd.host.workers.pool import ShardWorkers
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, JobId
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_daemon import EXAMPLE, can_place_on, completed, submit
+from tests.daemon.daemon_jobs import EXAMPLE, can_place_on, completed, submit
 
 
 def differing_bits(before: bytes, after: bytes) -> int:

@@ -22,9 +22,12 @@ from protocols.client import Permit, Submit
 from protocols.errors import InputError, NotFound
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from tests import patience
+from tests.daemon import operator_meshes
+from tests.daemon.client_streams import ask
 from tests.daemon.conftest import DaemonGroup, until
-from tests.daemon.test_clients import ask
-from tests.daemon.test_operators import fast_group, member, operator  # noqa: F401
+from tests.daemon.operator_meshes import member, operator
+
+fast_group = operator_meshes.fast_group
 
 pytestmark = pytest.mark.long
 
@@ -83,7 +86,7 @@ async def test_the_report_survives_a_crash_and_admits_dropped_entries(
 
 
 async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
-    fast_group: DaemonGroup,  # noqa: F811
+    fast_group: DaemonGroup,
 ) -> None:
     acme = operator(fast_group, "acme")
     a = await member(fast_group, "a", acme, accept_jobs="yes", allow_command=True)

@@ -10,9 +10,9 @@ from playwright.sync_api import Browser, expect
 from meshd.orbits.sky import format_time
 from protocols.types import HOUR, MINUTE, SECOND
 from tests.cli.conftest import meshd
-from tests.daemon.test_element_updates import omm
+from tests.daemon.element_files import omm
 from tests.dashboard.browser import daemon, visit, wait
-from tests.orbits.contacts.test_fair_antennas import T0, sky_with, train
+from tests.orbits.contacts.polar_trains import T0, sky_with, train
 
 HOVERED = "meshd.snapshot.names[meshd.stage.picture.hover]"
 """The name of the site that is drawn as being under the pointer."""

@@ -21,6 +21,7 @@ from meshd.dashboard.page import PAGE
 from meshd.queries.scene import shard_history
 from tests.cli.conftest import MESHD, meshd
 from tests.dashboard.browser import daemon
+from tests.dashboard.page_client import client_of
 
 
 @pytest.fixture(scope="module")
@@ -32,13 +33,6 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 def client(home: Path, *flags: str) -> httpx.Client:
     return client_of(meshd("dashboard", "--no-open", *flags, home=home).out.strip())
-
-
-def client_of(address: str) -> httpx.Client:
-    base, _, token = address.partition("/#token=")
-    return httpx.Client(
-        base_url=base, headers={"authorization": f"Bearer {token}"}, timeout=90, trust_env=False
-    )
 
 
 def test_the_committed_page_is_small_and_built_from_its_source() -> None:

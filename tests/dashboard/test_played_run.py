@@ -17,7 +17,7 @@ from sim.outcomes.outcome import JobEvent
 from sim.report.run_folder import read_run
 from sim.report.run_scene import RunScene
 from tests.dashboard.browser import click, find, serving, visit, wait
-from tests.orbits.sky.test_files_as_saved import LINES
+from tests.orbits.sky.sample_catalog import LINES
 from tests.released.mixed_mesh import released_tree
 
 pytestmark = pytest.mark.long

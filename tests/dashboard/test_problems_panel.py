@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.cli.test_problems import NAME, fill
+from tests.cli.node_problems import NAME, fill
 from tests.dashboard.browser import daemon, visit, wait
 
 

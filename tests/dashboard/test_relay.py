@@ -22,7 +22,7 @@ from meshd.dashboard.proxy import proxy_app
 from protocols.errors import NotFound
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import daemon
-from tests.dashboard.test_page_server import client_of
+from tests.dashboard.page_client import client_of
 from tests.patience import until
 
 

@@ -21,43 +21,24 @@ from sim.emulator.schedule import ANY_SITE, NO_TRACE, Route
 from sim.research.path_trace import PathModel, trace_path
 from sim.research.rain import parse_rain
 from sim.research.study import open_study
-from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
+from tests.emulator.sample_planners import (
+    CITIES,
+    DIAMOND,
+    IRIDIUM,
+    LATTICE,
+    planner_of,
+    route_at,
+    scenario_of,
+)
 
 STEP = 100 * MILLISECOND
-CITIES = ("London", "Sydney")
-IRIDIUM = {"constellation": "iridium", "stations": CITIES}
-LATTICE = {"constellation": "starlink-1", "stations": CITIES, "link": {"isl": "lattice"}}
-DIAMOND = {
-    "members": ["a", "b", "c", "d"],
-    "cables": [
-        {"between": list(ends), "light": light}
-        for ends, light in (("ab", "1ms"), ("bd", "2ms"), ("ac", "5ms"), ("cd", "5ms"))
-    ],
-}
-"""Two paths from a to d: one of 3 ms through b, and one of 10 ms through c."""
 
 DETOUR = """
 def detour(view, here, destination):
     best = view.shortest_path(here, destination)
     return best and view.shortest_path(here, destination, avoid=best[3:4])
 """
-
-
-def scenario_of(keys: dict[str, Any]) -> Scenario:
-    texts = dict.fromkeys(("name", "question", "method", "expectation"), "routes")
-    return msgspec.convert({**texts, "duration": "1s", **keys}, Scenario)
-
-
-def planner_of(base: dict[str, Any], folder: Path = Path(), **keys: Any) -> RoutePlanner:
-    scenario = scenario_of(base | keys)
-    return RoutePlanner.from_scenario(scenario, build_topology(scenario, folder), 1)
-
-
-def route_at(planner: RoutePlanner, source: str, target: str, at_s: float = 0) -> Route:
-    at = round(at_s * SECOND)
-    (route,) = planner.routes([(planner.index_of(source), planner.index_of(target))], at, at + 1)
-    return route
 
 
 def path_at(planner: RoutePlanner, at_s: float) -> str:

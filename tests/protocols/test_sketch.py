@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from meshd.host.workers.child.sketch import signs, sketch_of
 from protocols.sketch import SKETCHED_ARRAYS_MAX, SUMS, Sketch, alike
-from tests.protocols.test_spec_vectors import VECTORS, plain
+from tests.protocols.spec_vectors import VECTORS, plain
 
 
 def same(first: dict[str, Any], second: dict[str, Any], tolerance: float = 1e-5) -> bool:

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import ast
 import hmac
-import json
 import re
 from collections.abc import Iterator
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -42,12 +40,7 @@ from protocols.record import DOMAIN, Statement
 from protocols.tag import mark_of, tag_of
 from protocols.types import NodeId
 from tests.docs.markdown_tables import constant
-
-ROOT = Path(__file__).parents[2]
-"""The root directory of the repository."""
-
-SPEC = (ROOT / "docs" / "reference" / "protocol.md").read_text(encoding="utf-8")
-"""The Markdown text of the protocol specification."""
+from tests.protocols.spec_vectors import ROOT, SPEC, VECTORS, plain
 
 CODECS = (
     *(
@@ -69,11 +62,6 @@ CODECS = (
 UNITS = {"ms": 10**6, "s": 10**9}
 """Nanoseconds in each unit of time that the specification's table of constants uses."""
 
-VECTOR = re.compile(r"### vector: (.+)\n\n```json\n(.+)\n```\n\n```hex\n([0-9a-f\n]+)```")
-"""Pattern of a test vector in the specification, which captures its name, JSON and hex."""
-
-VECTORS = {name: (json.loads(text), _hex) for name, text, _hex in VECTOR.findall(SPEC)}
-"""The specification's test vectors by name, each as its parsed JSON and its hex text."""
 
 OPERATORS = re.findall(r"signature by the operator:\n\n```hex\n([0-9a-f\n]+)```", SPEC)
 """The operator's signatures on the certificate and revocation vectors, as hex text."""
@@ -87,17 +75,6 @@ KEYS = re.findall(r"\| `([0-9a-f]{64})` \| `(12D3\w+)` \|", SPEC)
 
 def data_of(text: str) -> bytes:
     return bytes.fromhex(text.replace("\n", ""))
-
-
-def plain(value: Any) -> Any:
-    """Convert a vector's JSON to the value that msgpack carries, turning {"hex": ...}
-    into bytes.
-    """
-    if isinstance(value, dict):
-        if value.keys() == {"hex"}:
-            return bytes.fromhex(value["hex"])
-        return {key: plain(item) for key, item in value.items()}
-    return [plain(item) for item in value] if isinstance(value, list) else value
 
 
 def kinds() -> dict[str, Any]:

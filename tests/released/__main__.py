@@ -21,7 +21,7 @@ from sim.scenario.files import EXPERIMENTS
 from tests.docs.blocks import BLOCKS
 from tests.released.refusals import record_refusals
 from tests.released.surface import surface
-from tests.sim.test_replay import record_mesh
+from tests.sim.recorded_mesh import record_mesh
 
 HERE = Path(__file__).parent
 DRAWN = ("*.html", "*.csv", "summary.json", "sweep.lock")

@@ -11,10 +11,11 @@ from meshd.host.adapters.clock import MissionClock
 from meshd.orbits.sky import format_time
 from meshd.orbits.sky.timescale import DAY
 from tests.cli.conftest import WITHIN_S
-from tests.daemon.test_element_updates import omm
+from tests.daemon.element_files import omm
+from tests.orbits.contacts.polar_trains import T0
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
-from tests.sim.test_very_old_elements import SKY, T0
+from tests.sim.aged_sky import SKY
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 

@@ -21,7 +21,7 @@ from tests import patience
 from tests.bench.overload import open_slow_line
 from tests.bench.slow_link import slow_link
 from tests.daemon.conftest import until
-from tests.daemon.test_daemon import knows
+from tests.daemon.daemon_jobs import knows
 from tests.released.mixed_mesh import MixedMesh
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import WITHIN_S, meshd
-from tests.cli.test_problems import codes, fill
+from tests.cli.node_problems import codes, fill
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 

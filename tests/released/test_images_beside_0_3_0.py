@@ -10,7 +10,7 @@ import pytest
 from meshd.client import Job, Placement
 from protocols.errors import MeshError
 from tests.cli.conftest import WITHIN_S, meshd
-from tests.cli.test_image_jobs import runs_images
+from tests.cli.image_support import runs_images
 from tests.host.images.image_builder import Image, busybox_layer, needs, write_archive
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh

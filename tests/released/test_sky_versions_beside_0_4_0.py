@@ -12,7 +12,7 @@ from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.clock import MissionClock
 from meshd.orbits.sky import format_time
 from tests.cli.conftest import WITHIN_S, meshd
-from tests.daemon.test_element_updates import SETS, newer, omm
+from tests.daemon.element_files import SETS, newer, omm
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 

@@ -25,7 +25,7 @@ from sim.outcomes.result import summarize_run
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from tests.cli.conftest import meshd
 from tests.orbits.sky.orbit_tables import LOW, OEM, T0, omm
-from tests.orbits.sky.test_files_as_saved import LINES, TLE, loaded
+from tests.orbits.sky.sample_catalog import LINES, TLE, loaded
 
 START = "2025-09-23T07:00:00Z"
 """Start of the predictions, close to the epoch of the test catalogue."""

@@ -19,7 +19,7 @@ from meshd.orbits.contacts import build_plan, policy_with
 from meshd.orbits.kernels import all_kernels, cache, entry_points, kernel
 from meshd.orbits.sky import find_city, sky_from_preset
 from meshd.queries.warm_up import WINDOW
-from tests.routing.test_kernel_tiers import reachable
+from tests.routing.kernel_calls import reachable
 
 ROOT = Path(meshd.__file__).parents[1]
 """Root of the repository, from which subprocesses import meshd."""

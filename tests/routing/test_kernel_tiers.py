@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +33,7 @@ from meshd.routing.earliest_arrival import earliest_arrival, earliest_arrival_at
 from meshd.routing.overlay import EMPTY, Overlay
 from protocols.types import HOUR, MINUTE, SECOND
 from tests.patience import until
+from tests.routing.kernel_calls import reachable
 
 CITIES = [find_city("London"), find_city("Sydney")]
 """The two ground stations of every constellation here."""
@@ -96,13 +97,6 @@ def use_lattice() -> None:
         path = finder.find(london, london + 1, at).sites
         alive = np.full(london // 8, 0b11101111, np.uint8)
         finder.find(5, 900, at, Avoid(path[2:3], [path[3:5]], alive))
-
-
-def reachable(kernel: Kernel) -> Iterator[Kernel]:
-    yield kernel
-    for name in kernel.function.__code__.co_names:
-        if isinstance(callee := kernel.function.__globals__.get(name), Kernel):
-            yield from reachable(callee)
 
 
 @pytest.mark.long

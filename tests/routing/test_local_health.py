@@ -7,8 +7,8 @@ import pytest
 from meshd.core import TimerFired
 from meshd.routing.local_health import HOPS, PROMPT_NS, TURNS, WAKES, LocalHealth
 from protocols.types import HOUR, MILLISECOND, SECOND
-from tests.scheduler.jobs.test_coordinator import CoordinatorHarness
-from tests.scheduler.jobs.test_replicator import ring
+from tests.scheduler.jobs.coordinator_harness import CoordinatorHarness
+from tests.scheduler.jobs.ring_worlds import ring
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 

@@ -20,13 +20,11 @@ from meshd.base.intake.functions import UserFunction
 from meshd.cli.route import _print_path
 from meshd.host.adapters.user_files import read_user_function
 from meshd.network.forwarding.handshake import check_functions
-from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
-from meshd.orbits.sky import parse_time, sky_from_preset
-from meshd.orbits.sky.cities import find_city
+from meshd.orbits.contacts import policy_with
 from meshd.queries.answer import route_json
 from meshd.queries.rule_answers import route_by_rule
 from meshd.routing.earliest_arrival import earliest_arrival
-from meshd.routing.own_rule import OwnRule, check_rule
+from meshd.routing.own_rule import OwnRule
 from protocols.errors import InputError, ProtocolError
 from protocols.forward import ExtendedPacket, Packet, path_of, with_path
 from protocols.link import VERSION, Hello
@@ -35,21 +33,7 @@ from sim.cli import app
 from sim.experiment import open_scenario, run_experiment
 from sim.report.run_folder import digest_of, read_run, topology_of
 from tests.docs.blocks import BLOCKS
-
-NOON = parse_time("2026-01-01T12:00:00Z")
-"""Start of the contact plans under test."""
-
-SKY = sky_from_preset("iridium", [find_city("London"), find_city("Tokyo")])
-"""The Iridium constellation with ground stations in London and Tokyo."""
-
-LONDON = 66
-"""Site number of London in `SKY`."""
-
-TOKYO = 67
-"""Site number of Tokyo in `SKY`."""
-
-LOW = {"min_elevation_deg": 8.2}
-"""Link policy setting for Iridium's low minimum elevation."""
+from tests.routing.own_rule_plans import LONDON, NOON, SKY, TOKYO, plan_by
 
 PAGE = {b.file: b.text for b in BLOCKS if b.page.endswith("own-algorithms.md") and b.file}
 """The example files in the manual's page own-algorithms.md, keyed by file name."""
@@ -61,11 +45,6 @@ def links(body: str) -> UserFunction:
 
 def rule(body: str) -> UserFunction:
     return UserFunction("mine.py", "rule", f"import random\ndef rule(view, here, to):\n {body}")
-
-
-def plan_by(minutes: tuple[int, int] = (0, 5), **rules: object) -> ContactPlan:
-    start, end = (NOON + each * MINUTE for each in minutes)
-    return check_rule(build_plan(SKY, policy_with(SKY, LOW | rules), start, end))
 
 
 def test_a_policy_that_names_the_pairs_of_the_grid_has_its_contacts() -> None:

@@ -30,9 +30,9 @@ from sim.replay import replay_recording
 from sim.scenario.files import EXPERIMENTS
 from sim.scenario.overrides import with_overrides
 from tests.docs.blocks import BLOCKS
-from tests.emulator.test_route_planner import IRIDIUM, planner_of
-from tests.routing.test_own_functions import LONDON, NOON, TOKYO, plan_by
-from tests.sim.test_replay import ping_all
+from tests.emulator.sample_planners import IRIDIUM, planner_of
+from tests.routing.own_rule_plans import LONDON, NOON, TOKYO, plan_by
+from tests.sim.recorded_mesh import ping_all
 
 Q_ROUTING = (EXPERIMENTS / "rules" / "q_routing.py").read_text(encoding="utf-8")
 """Source of the bundled Q-routing."""

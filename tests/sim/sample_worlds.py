@@ -74,3 +74,18 @@ def submit(world: World, at: str, sink: str, shards: int, estimate_s: float) -> 
         estimate_s=estimate_s,
     )
     return world.submit(at, spec, inputs)
+
+
+def busy(seed: int, queue: EventQueue | None = None) -> World:
+    """Run and return a world with packets, a ping, a job, a crash, a restart and frame loss."""
+    physics = WorldOptions(loss=0.02, drops_lost_frames=True)
+    world = cabled("ab", "bc", "cd", "da", "eb", seed=seed, physics=physics, queue=queue)
+    world.run_for(15 * SECOND)
+    for a, b in ("ac", "db", "ea", "cb"):
+        world.send(a, b, b"payload")
+    world.ping("e", "d")
+    submit(world, "a", "c", 6, 5.0)
+    world.at(world.now + 2 * SECOND, lambda: world.kill("e"))
+    world.at(world.now + 8 * SECOND, lambda: world.restart("e"))
+    world.run_for(30 * SECOND)
+    return world

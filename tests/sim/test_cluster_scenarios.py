@@ -22,8 +22,8 @@ from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, to_toml
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
-from tests.sim.test_script_calls import run
-from tests.sim.test_workload_keys import DRIVERS, JOB, PAIR, THIN
+from tests.sim.sample_workloads import DRIVERS, JOB, PAIR, THIN
+from tests.sim.script_bodies import run
 
 
 def seconds_of(runs: Any) -> list[float]:

@@ -15,8 +15,8 @@ from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from sim.world import World, WorldOptions
+from tests.sim.lattice_worlds import SHELL, lattice_and_plan
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, cabled, submit
-from tests.sim.test_lattice_mesh import SHELL, lattice_and_plan
 
 # --- work stealing --------------------------------------------------------------------------------
 

@@ -29,8 +29,8 @@ from protocols.types import MINUTE, SECOND, NodeId
 from sim.engine.host import Host
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, post_letter, submit_job
+from tests.sim.lattice_worlds import RING, lattice_and_plan
 from tests.sim.sample_worlds import START, WORKER, planned
-from tests.sim.test_lattice_mesh import RING, lattice_and_plan
 
 SECRET = b"attack at dawn"
 

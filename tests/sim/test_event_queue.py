@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from sample_worlds import iridium
-from test_world import busy
 
 from protocols.types import SECOND
 from sim.engine.event_queue import BUCKET_BITS, CalendarQueue, EventQueue
 from tests.sim.heap_queue import HeapQueue
+from tests.sim.sample_worlds import busy
 
 WIDTH = 1 << BUCKET_BITS
 """The width of a calendar bucket, in nanoseconds."""

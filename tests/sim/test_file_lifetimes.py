@@ -26,8 +26,11 @@ from protocols.files import FileChanges
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.invariants import keeping
 from sim.world import World
+from tests.sim import file_worlds
+from tests.sim.file_worlds import listed, own, publish
 from tests.sim.sample_worlds import LIGHT, WORKER
-from tests.sim.test_published_files import listed, own, publish, sent  # noqa: F401 - a fixture
+
+sent = file_worlds.sent
 
 DAY = 24 * HOUR
 
@@ -173,7 +176,7 @@ def names_sent(offers: list) -> int:
     return sum(len(reply.added) + len(reply.removed) for reply in replies)
 
 
-def test_files_that_come_and_go_between_two_requests_cost_nothing(sent, monkeypatch):  # noqa: F811
+def test_files_that_come_and_go_between_two_requests_cost_nothing(sent, monkeypatch):
     monkeypatch.setattr(published, "REMOVALS_MAX", 8)
     world = pair()
     publish_all(world, "xyz")
@@ -189,7 +192,7 @@ def test_files_that_come_and_go_between_two_requests_cost_nothing(sent, monkeypa
     assert list(listed(world, "a", "c")) == ["x", "z"] and names_sent(sent) == 1
 
 
-def test_files_that_a_retention_removes_are_not_named_even_after_a_restart(sent):  # noqa: F811
+def test_files_that_a_retention_removes_are_not_named_even_after_a_restart(sent):
     world = pair(Retention(size_bytes=6 * footprint(1)))
     publish_all(world, "abcdef")
     world.run_for(2 * POLL_NS)
@@ -200,7 +203,7 @@ def test_files_that_a_retention_removes_are_not_named_even_after_a_restart(sent)
     assert listed(world, "a", "c") == own(world, "c") and names_sent(sent) == 2
 
 
-def test_a_file_that_is_replaced_and_removed_between_two_requests_is_named_once(sent):  # noqa: F811
+def test_a_file_that_is_replaced_and_removed_between_two_requests_is_named_once(sent):
     world = pair()
     publish_all(world, "xy")
     world.run_for(2 * POLL_NS)

@@ -11,7 +11,7 @@ from protocols.types import SECOND
 from sim.experiment import run_experiment
 from sim.scenario.files import ScenarioFile
 from sim.scenario.topology import build_topology
-from tests.emulator.test_changing_rates import Flow, about, over_contacts
+from tests.emulator.packet_flows import Flow, about, over_contacts
 from tests.sim.modes.drawn_traffic import scenario_with
 
 CONTACTS = [

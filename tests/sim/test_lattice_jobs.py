@@ -16,7 +16,7 @@ from protocols.types import SECOND, JobId
 from sim.scenario.actions import Submit
 from sim.scenario.workload import job_files, modelled_job
 from sim.world import World
-from tests.sim.test_zones import (
+from tests.sim.zone_worlds import (
     ONE_RING,
     assert_whole,
     lattice_and_plan,

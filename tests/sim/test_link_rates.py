@@ -18,7 +18,7 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
-from tests.network.blobs.test_fetch_over_passes import world_of
+from tests.network.blobs.fetch_worlds import world_of
 from tests.sim.modes.drawn_traffic import scenario_with
 
 UNEQUAL = {"between": ["b", "a"], "rate_bps": 400e3, "back_rate_bps": 800e3}

@@ -7,32 +7,13 @@ import pytest
 from meshd.core import BootstrapAddressChanged, ElementsReceived, Publish, RecordsLoaded
 from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
-from protocols.certificate import Revocations, decode_certificate
-from protocols.record import Body, Record, Statement, sign
-from protocols.types import HOUR, MINUTE, SECOND, NodeId
+from protocols.certificate import Revocations
+from protocols.types import MINUTE, SECOND, NodeId
 from sim.engine.host import Host
-from sim.engine.identity import signer_of
 from sim.scenario.actions import Skew, Tell
-from sim.world import World, WorldOptions
+from sim.world import World
+from tests.sim.operator_statements import DAY, ONE, operator_says, serial_of
 from tests.sim.sample_worlds import LIGHT, START, WORKER, cabled
-
-DAY = 24 * HOUR
-"""One day, in nanoseconds."""
-
-ONE = WorldOptions(operators=1, commit_ns=2_000_000)
-"""Options for a world with one operator, in which a commit takes 2 ms."""
-
-
-def operator_says(world: World, body: Body, sequence: int = 1) -> Record:
-    operator = world.authorities.ids[0]
-    key = signer_of("modelled", world.seed, "operator-0", operator)
-    return sign(Statement(operator, sequence, world.now, 1_000 * DAY, body), key)
-
-
-def serial_of(host: Host) -> int:
-    shown = host.config.trust.certificate
-    assert shown is not None
-    return decode_certificate(shown).serial
 
 
 def knows(world: World, name: str, other: str) -> bool:

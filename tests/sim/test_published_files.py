@@ -6,35 +6,21 @@ from random import Random
 
 import pytest
 
-from meshd.core import BlobStored, FilePublished, FileRemoved, FilesWanted, PayloadOffered
+from meshd.core import BlobStored, FilePublished, FileRemoved, FilesWanted
 from meshd.daemon.handlers.job_diagnosis import diagnose_inputs
 from meshd.network.files import listings, published
-from meshd.network.files.listings import POLL_NS, FileListings
-from meshd.orbits.contacts import plan_from_contacts
+from meshd.network.files.listings import POLL_NS
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.codecs import FILE
 from protocols.files import CHANGES_MAX, FILE_PORT, FileChanges, PublishedFile
-from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
-from protocols.types import HOUR, MINUTE, SECOND, JobId
+from protocols.types import HOUR, MINUTE, SECOND
 from sim.invariants.invariant import Violation
 from sim.world import World
-from tests.sim.sample_worlds import LIGHT, START, WORKER, cabled
-from tests.sim.test_zones import RINGS, mesh
-
-
-def publish(world: World, node: str, name: str, data: bytes = b"") -> None:
-    data = data or name.encode()
-    world.inject(world.host(node), FilePublished(name, world.store(node, data), len(data)))
-
-
-def listed(world: World, at: str, of: str) -> dict[str, PublishedFile]:
-    listing = world.node(at).listings.view().get(world.host(of).id)
-    return listing.table.files if listing else {}
-
-
-def own(world: World, node: str) -> dict[str, PublishedFile]:
-    return {file.name: file for file in world.node(node).files.view()}
+from tests.sim import file_worlds
+from tests.sim.file_worlds import PICTURE, listed, own, passes, publish, submit_held
+from tests.sim.sample_worlds import START, cabled
+from tests.sim.zone_worlds import RINGS, mesh
 
 
 def line() -> World:
@@ -45,31 +31,7 @@ def line() -> World:
     return world
 
 
-def passes() -> World:
-    """Return a station and a satellite that are in contact for one minute in every 95."""
-    rows = [(0, 1, START + n * 95 * MINUTE, START + (n * 95 + 1) * MINUTE) for n in range(8)]
-    plan = plan_from_contacts(["satellite", "ground"], rows, LIGHT, (START, START + 12 * HOUR))
-    world = World(1, plan)
-    world.add("sat", plan.names[0], WORKER)
-    world.add("ground", plan.names[1], WORKER)
-    world.start()
-    world.run_for(5 * SECOND)
-    world.inject(world.host("ground"), FilesWanted())
-    return world
-
-
-@pytest.fixture
-def sent(monkeypatch) -> list[PayloadOffered]:
-    """Collect the requests and replies about files that any node sends."""
-    offers: list[PayloadOffered] = []
-    send = FileListings._send
-
-    def noted(*arguments):
-        offers.append(send(*arguments))
-        return offers[-1]
-
-    monkeypatch.setattr(FileListings, "_send", noted)
-    return offers
+sent = file_worlds.sent
 
 
 # --- a node's own files ---------------------------------------------------------------------------
@@ -235,23 +197,6 @@ def test_a_reply_that_is_malformed_or_was_not_asked_for_changes_nothing():
 
 
 # --- jobs -----------------------------------------------------------------------------------------
-
-PICTURE = bytes(range(256)) * 400
-
-
-def submit_held(
-    world: World,
-    at: str,
-    holder: str,
-    *nodes: str,
-    deadline_s: float = 600,
-    size: int = len(PICTURE),
-) -> JobId:
-    """Submit a job whose one shard takes `PICTURE` from `holder`, and runs on one of `nodes`."""
-    shard = ShardSpec(cid_of(PICTURE), held_by=world.host(holder).id, input_bytes=size)
-    placement = PlacementSpec(nodes=tuple(world.host(name).id for name in nodes))
-    spec = JobSpec("filter", "onnx", (shard,), placement=placement, deadline_s=deadline_s)
-    return world.submit(at, spec)
 
 
 def watch_picture(world: World) -> set[str]:

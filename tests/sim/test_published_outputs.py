@@ -17,12 +17,12 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import HostWorkers, task_command
 from sim.world import World
-from tests.scheduler.placement.test_data_locality import SECOND_STAGE
-from tests.scheduler.placement.test_data_locality import mesh as orbit
+from tests.scheduler.placement.uplink_worlds import SECOND_STAGE
+from tests.scheduler.placement.uplink_worlds import mesh as orbit
+from tests.sim.file_worlds import PICTURE, listed, own, passes, publish, submit_held
 from tests.sim.sample_worlds import START, cabled
-from tests.sim.test_published_files import PICTURE, listed, own, passes, publish, submit_held
-from tests.sim.test_zones import RINGS
-from tests.sim.test_zones import mesh as lattice_mesh
+from tests.sim.zone_worlds import RINGS
+from tests.sim.zone_worlds import mesh as lattice_mesh
 
 
 def mesh() -> World:

@@ -20,7 +20,7 @@ from sim.scenario.overrides import with_overrides
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
-from tests.sim.test_script_calls import run
+from tests.sim.script_bodies import run
 
 IRIDIUM = {"members": [], "contacts": [], "constellation": "iridium", "stations": ["London"]}
 LATTICE = {

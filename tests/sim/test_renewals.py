@@ -22,11 +22,11 @@ from protocols.types import HOUR, MINUTE, SECOND, Duration
 from sim.engine.identity import CertificateAuthorities, modelled_signer
 from sim.invariants.invariant import Violation
 from sim.world import World, WorldOptions
-from tests.network.sky.test_sky_authority import revoke
-from tests.sim import test_standing_jobs as standing
+from tests.network.sky.sky_worlds import revoke
+from tests.sim import standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER
-from tests.sim.test_standing_jobs import GROUND, SATELLITE, until
-from tests.sim.test_zones import ONE_RING, lattice_and_plan
+from tests.sim.standing_worlds import GROUND, SATELLITE, until
+from tests.sim.zone_worlds import ONE_RING, lattice_and_plan
 
 DAY = 24 * HOUR
 """One day in nanoseconds."""
@@ -136,9 +136,9 @@ def test_a_renewal_waits_for_a_pass_and_survives_restarts_of_both_ends() -> None
 
 def test_a_node_that_expired_in_a_gap_keeps_working_and_is_renewed_in_its_handshake() -> None:
     world = passes(30 * MINUTE)
-    standing.start(world)
+    standing_worlds.start(world)
     until(world, 40)
-    standing.publish(world, "images/1")
+    standing_worlds.publish(world, "images/1")
     until(world, 110)
     assert not is_linked(world, GROUND, SATELLITE)
     assert sum(world.shard_runs.values()) == 1
@@ -147,7 +147,7 @@ def test_a_node_that_expired_in_a_gap_keeps_working_and_is_renewed_in_its_handsh
     sealed = renew(world, SATELLITE, at=GROUND)
     until(world, 204)
     assert own(world, SATELLITE) == sealed and state(world, SATELLITE, GROUND) == ("renewed", "")
-    assert standing.files(world) == ["images/1"]
+    assert standing_worlds.files(world) == ["images/1"]
 
 
 def test_a_late_renewal_arrives_although_each_end_has_forgotten_the_other() -> None:

@@ -7,8 +7,8 @@ from protocols.certificate import Revocations
 from protocols.types import SECOND
 from sim.scenario.actions import Serve
 from sim.scenario.workload import modelled_service_turn
+from tests.sim.operator_statements import ONE, operator_says, serial_of
 from tests.sim.sample_worlds import cabled
-from tests.sim.test_operators_in_world import ONE, operator_says, serial_of
 
 
 def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> None:

@@ -11,7 +11,7 @@ from protocols.types import SECOND
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import ACTIONS
 from sim.scenario.errors import ScenarioError
-from tests.sim.test_script_calls import run
+from tests.sim.script_bodies import run
 
 LINE = {
     "members": ["a", "b", "c"],

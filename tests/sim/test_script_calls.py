@@ -3,40 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from textwrap import dedent, indent
-from typing import Any
 
 import pytest
 
 from protocols.types import SECOND
-from sim.experiment import DriverName, RealTimeOptions, open_scenario, run_experiment
-from sim.outcomes.outcome import Outcome
+from sim.experiment import DriverName
 from sim.scenario.errors import ScenarioError
-
-DRIVERS = ["heap", *(pytest.param(name, marks=pytest.mark.long) for name in ("full", "real"))]
-"""All drivers. Those that start daemons take seconds."""
-
-ONE_CONTACT = {
-    "members": ["a", "b"],
-    "contacts": [{"between": ["a", "b"], "from": "10s", "to": "30s"}],
-    "duration": "25s",
-}
-"""A scenario of two nodes whose only contact begins after ten seconds."""
-
-
-def run(folder: Path, body: str, driver: DriverName = "heap", **keys: Any) -> Outcome:
-    """Run `body` as the function of an experiment, and require that its claims hold."""
-    path = folder / "script.py"
-    path.write_text(
-        '"""Question: q. Method: m. Expectation: e."""\n'
-        f"SCENARIO = {ONE_CONTACT | keys!r}\n"
-        f"async def experiment(mesh):\n{indent(dedent(body), '    ')}\n",
-        encoding="utf-8",
-    )
-    pace = RealTimeOptions(processes=1, speed=4.0)
-    outcome = run_experiment(open_scenario(str(path)), driver, 1, pace=pace)
-    assert outcome.broken == ()
-    return outcome
+from tests.sim.script_bodies import DRIVERS, run
 
 
 def test_a_packet_waits_for_a_contact_only_within_its_lifetime(tmp_path: Path):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sim.experiment import DriverName
-from tests.sim.test_script_calls import DRIVERS, run
+from tests.sim.script_bodies import DRIVERS, run
 
 LINE = {
     "members": ["a", "b", "c"],

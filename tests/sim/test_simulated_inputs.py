@@ -6,7 +6,7 @@ import pytest
 
 from sim.engine.repeated_bytes import RepeatedBytes, compacted
 from sim.engine.trace import Trace
-from tests.scheduler.placement.test_own_rule import run_job
+from tests.scheduler.placement.own_rule_jobs import run_job
 
 
 @pytest.mark.long

@@ -29,7 +29,7 @@ from sim.scenario.topology import build_topology
 from sim.scenario.unused_keys import unused_key_warnings
 from sim.world import World
 from tests.sim.modes.drawn_traffic import scenario_with
-from tests.sim.test_script_calls import run
+from tests.sim.script_bodies import run
 
 PLACES_DEG = {"new": 240.0, "old": 120.0, "kept": 0.0}
 """The mean anomaly of each satellite. At 15 orbits a day, `kept` crosses the North Pole after 24

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 from pathlib import Path
 
 import pytest
@@ -16,9 +15,8 @@ from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from sim.world import World
 from tests import outside_data
+from tests.sim.daily_catalogs import SATELLITES, element_sets
 
-WEEK = outside_data.path("data/week")
-SATELLITES = 24
 JOB_HOURS = range(0, 24, 3)
 
 FLEETS = {
@@ -29,12 +27,6 @@ FLEETS = {
 
 The files of Starlink span only two days, but its passes move much more than those of Planet.
 """
-
-
-def element_sets(name: str) -> dict[str, str]:
-    """Return the three lines of each satellite in a catalogue, by its name."""
-    lines = gzip.decompress((WEEK / f"{name}.tle.gz").read_bytes()).decode().splitlines()
-    return {lines[at].strip(): "\n".join(lines[at : at + 3]) for at in range(0, len(lines), 3)}
 
 
 def day_of_jobs(fleet: str, folder: Path) -> ScenarioFile:

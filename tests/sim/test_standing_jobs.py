@@ -30,6 +30,7 @@ from protocols.standing import ORDER_PORT, OUTCOME_PORT, FileOutcome, StandingRe
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.invariants.invariant import Violation
 from sim.world import World
+from tests.sim.operator_statements import ONE, operator_says, serial_of
 from tests.sim.sample_worlds import IDLE, START, cabled
 from tests.sim.standing_worlds import (
     GROUND,
@@ -47,8 +48,7 @@ from tests.sim.standing_worlds import (
     state,
     until,
 )
-from tests.sim.test_operators_in_world import ONE, operator_says, serial_of
-from tests.sim.test_zones import ONE_RING, mesh
+from tests.sim.zone_worlds import ONE_RING, mesh
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,6 @@ from meshd.core import (
     Effect,
     FilePublished,
     StandingJobStopped,
-    StandingJobWanted,
     StandingResultsReleased,
 )
 from meshd.core.storage import Retention
@@ -22,8 +21,9 @@ from meshd.scheduler.standing import collection, member, tasks
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Cid
-from sim.engine.modelled_shards import ShardInputs, filter_command, modelled_output
+from sim.engine.modelled_shards import ShardInputs, modelled_output
 from sim.world import World
+from tests.sim.standing_orders import OLD, order, ordered
 from tests.sim.standing_worlds import (
     GROUND,
     SATELLITE,
@@ -38,7 +38,6 @@ from tests.sim.standing_worlds import (
     until,
 )
 
-OLD = b"the first program" * 100
 NEW = b"the second program" * 100
 YEAR = 365 * 24 * HOUR
 
@@ -46,33 +45,6 @@ YEAR = 365 * 24 * HOUR
 @pytest.fixture(autouse=True)
 def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return name_the_runs(monkeypatch)
-
-
-def order(
-    world: World,
-    program: bytes = OLD,
-    name: str = "filter",
-    size: int = 0,
-    seconds: float = 1,
-    **options: bool,
-) -> None:
-    shard = ShardSpec(command=filter_command(size, 0) if size else ())
-    spec = JobSpec(name, "onnx", (shard,), model=world.store(GROUND, program), estimate_s=seconds)
-    nodes = (world.host(SATELLITE).id,)
-    wanted = StandingJobWanted(name, msgspec.msgpack.encode(spec), "images/*", nodes, **options)
-    world.inject(world.host(GROUND), wanted)
-    world.run_for(SECOND)
-
-
-def ordered(world: World | None = None, **options: object) -> World:
-    """Return a world at minute 25, in the gap after the pass that brought the job."""
-    world = world or passes()
-    for host in world.hosts.values():
-        host.blobs.keeps_released = True
-    order(world, **options)
-    until(world, 25)
-    assert state(world) == "running"
-    return world
 
 
 def codes(world: World) -> list[str]:

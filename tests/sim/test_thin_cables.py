@@ -10,7 +10,7 @@ from meshd.network.forwarding.rate_probes import THIN_RATES_MAX, RateProbe, Rate
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
-from tests.network.blobs.test_fetch_over_passes import arrival, fetch
+from tests.network.blobs.fetch_worlds import arrival, fetch
 from tests.network.sky.sky_worlds import count_blob_bytes
 
 FAST_BPS = 1e10

@@ -24,7 +24,7 @@ from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.scenario.topology import build_topology
 from sim.world import World
-from tests.network.blobs.test_fetch_over_passes import arrival, fetch, world_of
+from tests.network.blobs.fetch_worlds import arrival, fetch, world_of
 from tests.sim.modes.drawn_traffic import scenario_with
 
 BEGIN_S = 30

@@ -13,13 +13,11 @@ from meshd.orbits.sky.timescale import DAY
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.drivers.discrete_event import build_world
 from sim.scenario.topology import build_topology
-from tests.daemon.test_element_updates import omm
+from tests.daemon.element_files import omm
 from tests.network.sky.sky_worlds import numbers, publish, stored
-from tests.orbits.contacts.test_fair_antennas import T0, named, sky_with, train
+from tests.orbits.contacts.polar_trains import T0, named, sky_with, train
+from tests.sim.aged_sky import SKY
 from tests.sim.modes.drawn_traffic import scenario_with
-
-SKY = sky_with(train("s", 1, 0.0, 15.4))
-"""One satellite, whose passes above 25 degrees last a little less than four minutes."""
 
 AGED = LinkPolicy(isl="none", age_margin=True)
 """A policy with the age margin of the latest rules."""

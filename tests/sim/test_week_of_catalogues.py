@@ -17,8 +17,8 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
 from sim.world import World
 from tests import outside_data
+from tests.sim.daily_catalogs import SATELLITES, element_sets
 from tests.sim.modes.drawn_traffic import scenario_with
-from tests.sim.test_stale_elements import SATELLITES, element_sets
 
 DAYS = range(6)
 LAUNCH_DAY = 2

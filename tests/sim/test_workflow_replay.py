@@ -27,8 +27,8 @@ from sim.scenario.wfformat import DataFile, Task, Workflow, inputs_of, parse_wor
 from sim.scenario.workflow_job import declared, workflow_job
 from tests.bench.workflows import RECORDED
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
-from tests.sim.test_script_calls import run
-from tests.sim.test_workload_keys import THIN
+from tests.sim.sample_workloads import THIN
+from tests.sim.script_bodies import run
 
 MB = 1_000_000
 GIB = 1 << 30

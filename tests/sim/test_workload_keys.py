@@ -17,18 +17,9 @@ from sim.scenario.overrides import with_overrides
 from sim.scenario.schedule import schedule_of
 from sim.scenario.topology import build_topology
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
-from tests.sim.test_script_calls import run
+from tests.sim.sample_workloads import DRIVERS, JOB, PAIR, THIN
+from tests.sim.script_bodies import run
 
-DRIVERS = [
-    "heap",
-    pytest.param("full", marks=pytest.mark.long),
-    pytest.param("real", marks=[pytest.mark.long, pytest.mark.extended]),
-]
-PAIR = {"members": ["a", "b"], "contacts": [], "cables": [{"between": ["a", "b"]}]}
-THIN = PAIR | {"cables": [{"between": ["a", "b"], "rate_bps": 8e6}]}
-"""Two nodes on a cable that carries a megabyte each second."""
-
-JOB = {"from": "a", "to": "a", "shards": 1, "estimate_s": 1.0, "at": "2s"}
 POISSON = {"count": 2_000, "rate_hz": 4.0, "arrivals": "poisson", "at": "0s"}
 BOTH_WAYS = {"pairs": [["a", "b"], ["b", "a"]]}
 

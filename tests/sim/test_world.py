@@ -13,31 +13,16 @@ from sample_worlds import CITIES, LIGHT, START, cabled, iridium, planned, submit
 from meshd.core import LinkUp
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
-from sim.engine.event_queue import EventQueue
 from sim.engine.random_streams import random_stream
 from sim.scenario.workload import busiest_holder
-from sim.world import World, WorldOptions
+from sim.world import WorldOptions
+from tests.sim.sample_worlds import busy
 
 HERE = Path(__file__).parent
 """The folder of this test module."""
 
 TRANSMISSION_NS = 600
 """Serialisation delay of a 700-byte frame at 10 Gb/s, which route predictions do not include."""
-
-
-def busy(seed: int, queue: EventQueue | None = None) -> World:
-    """Run and return a world with packets, a ping, a job, a crash, a restart and frame loss."""
-    physics = WorldOptions(loss=0.02, drops_lost_frames=True)
-    world = cabled("ab", "bc", "cd", "da", "eb", seed=seed, physics=physics, queue=queue)
-    world.run_for(15 * SECOND)
-    for a, b in ("ac", "db", "ea", "cb"):
-        world.send(a, b, b"payload")
-    world.ping("e", "d")
-    submit(world, "a", "c", 6, 5.0)
-    world.at(world.now + 2 * SECOND, lambda: world.kill("e"))
-    world.at(world.now + 8 * SECOND, lambda: world.restart("e"))
-    world.run_for(30 * SECOND)
-    return world
 
 
 # --- one seed, one trace ----------------------------------------------------------------------
@@ -59,7 +44,7 @@ def test_another_seed_gives_another_trace():
 @pytest.mark.long
 def test_the_trace_does_not_depend_on_the_hash_seed():
     program = (
-        "from test_world import busy; from sample_worlds import iridium, SECOND\n"
+        "from sample_worlds import SECOND, busy, iridium\n"
         "world = iridium(3); world.run_for(2 * SECOND)\n"
         "print(busy(7).trace.hash, world.trace.hash)"
     )

@@ -9,7 +9,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky import WALKER_EPOCH
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
 from sim.world import World, WorldOptions, post_letter
-from tests.sim import test_standing_jobs as standing
+from tests.sim import standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
 
 DAY = 24 * HOUR
@@ -130,18 +130,20 @@ def test_the_station_sees_a_wrong_date_at_the_next_pass_until_it_is_right(error_
 @pytest.mark.parametrize("wrong", ["n0", "n1"])
 def test_a_standing_job_misses_no_file(error_ns: int, reboots: bool, wrong: str) -> None:
     world = three_passes()
-    standing.start(world)
+    standing_worlds.start(world)
     until(world, 10)
-    standing.publish(world, "images/waits")
+    standing_worlds.publish(world, "images/waits")
     until(world, 11)
     world.inject(world.host("n1"), FileRemoved("images/waits"))
-    standing.publish(world, "images/runs")
+    standing_worlds.publish(world, "images/runs")
     set_date(world, wrong, error_ns, reboots=reboots)
-    standing.publish(world, "images/under")
+    standing_worlds.publish(world, "images/under")
     set_date(world, wrong, 0, reboots=reboots)
-    standing.publish(world, "images/after")
+    standing_worlds.publish(world, "images/after")
     until(world, 36)
-    outcomes = sorted((each.outcome.file, each.outcome.code) for each in standing.results(world))
+    outcomes = sorted(
+        (each.outcome.file, each.outcome.code) for each in standing_worlds.results(world)
+    )
     assert outcomes == [(f"images/{name}", "ok") for name in ("after", "runs", "under", "waits")]
 
 

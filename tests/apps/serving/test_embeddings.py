@@ -12,7 +12,6 @@ import numpy as np
 import openai
 import pytest
 import trio
-from test_served_models import in_thread, serve, silence, star
 from tiny_encoders import LENGTH, POSITIONS, embed, modules, normalised_mean, rows_of, write_encoder
 
 from meshd.apps.serving import embeddings
@@ -20,6 +19,7 @@ from meshd.apps.serving.model_calls import EncodeForEmbedding
 from meshd.apps.serving.models.embedding import is_embedding_model, package_embedding_model
 from meshd.apps.serving.schema import EndpointRequest
 from protocols.errors import MeshError
+from tests.apps.serving.serving_daemons import in_thread, serve, silence, star
 from tests.daemon.conftest import until
 
 SETTINGS = "config_sentence_transformers.json"

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 from byte_decoder import END, TEMPLATES, byte_tokenizer
-from test_tools_and_schemas import HELLO, HISTORY, TOOLS, model, question
 
 from meshd.apps.serving.model_calls import Vocabulary
 from meshd.apps.serving.openai_requests import ChatRequest, CompletionRequest, parse_request
 from meshd.apps.serving.worker.conversation import Conversation
 from protocols.errors import InputError
+from tests.apps.serving.tool_conversations import HELLO, HISTORY, TOOLS, model, question
 
 
 def prompt_and_warnings(text: Conversation, **fields: Any) -> tuple[str, str]:

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_served_models import serve, star
 
 from meshd.apps.serving import replicas
 from meshd.apps.serving.models.package import package_onnx
@@ -25,6 +24,7 @@ from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, Infer, ServeModel
 from sim.scenario.schema import Cable, LinkRules, NodeRules, Scenario
 from sim.scenario.topology import build_topology
+from tests.apps.serving.serving_daemons import serve, star
 from tests.daemon.conftest import until
 
 pytestmark = pytest.mark.long

@@ -25,7 +25,7 @@ from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import HOUR
 from tests import patience
-from tests.apps.serving.test_served_models import IMAGES, serve, star
+from tests.apps.serving.serving_daemons import IMAGES, serve, star
 from tests.cli.conftest import meshd
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 

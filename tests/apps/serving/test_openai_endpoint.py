@@ -13,13 +13,13 @@ import pydantic
 import pytest
 from byte_decoder import END, write_byte_decoder
 from prometheus_client.parser import text_string_to_metric_families
-from test_served_models import in_thread, serve, star, status_of
 
 from meshd.apps.serving import chat
 from meshd.apps.serving.model_calls import EncodeText
 from meshd.apps.serving.models.package import package_decoder
 from meshd.apps.serving.schema import EndpointRequest
 from meshd.daemon.daemon import Daemon
+from tests.apps.serving.serving_daemons import in_thread, serve, star, status_of
 from tests.daemon.conftest import until
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:deprecated")]

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,68 +17,25 @@ from msgspec.structs import replace
 from tiny_decoders import WORDS, reference_logits, write_decoder
 
 from meshd.apps.serving import controllers, replicas
-from meshd.apps.serving.models.package import ModelPackage, package_decoder, package_onnx
+from meshd.apps.serving.models.package import package_decoder, package_onnx
 from meshd.apps.serving.schema import EndpointRequest, ServeRequest
 from meshd.client import AsyncMesh, Mesh
-from meshd.client.connection import Client
-from meshd.client.upload import upload
-from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
-from meshd.host.config import Config
 from meshd.host.workers.child.onnx import load_session
 from protocols.errors import MeshError
 from protocols.serve import CacheRows, Directory, Load, Locate, SampledToken, Step, Usage
 from protocols.types import NodeId
-from tests import patience
-from tests.daemon.conftest import DaemonGroup, open_daemons, until
+from tests.apps.serving.serving_daemons import (
+    IMAGES,
+    in_thread,
+    serve,
+    silence,
+    star,
+    status_of,
+)
+from tests.daemon.conftest import until
 
 pytestmark = pytest.mark.long
-
-IMAGES = np.load(DIGITS / "images.npy")[:300]
-"""Digit images that are sent as frames to the example model."""
-
-
-@asynccontextmanager
-async def star(folder: Path, *names: str) -> AsyncIterator[tuple[DaemonGroup, Daemon]]:
-    """Start a station without slots, linked to each named node. Light emulation allows
-    link faults.
-    """
-    async with open_daemons(Config(), folder) as fleet:
-        group = DaemonGroup(fleet)
-        station = await group.up("station", Config(name="station", slots=0, emulate_light=True))
-        for name in names:
-            group.join(station, await group.up(name, Config(name=name, emulate_light=True)))
-        size = 1 + len(names)
-        await until(
-            lambda: all(
-                len(d.node.router.directory.members) == size for d in fleet.daemons.values()
-            )
-        )
-        with patience.fail_after(90):
-            yield group, station
-
-
-async def serve(daemon: Daemon, package: ModelPackage, name: str, **options: Any) -> None:
-    await trio.to_thread.run_sync(upload, Client(daemon.home), package.blobs)
-    await daemon.api.models.serve(ServeRequest(name, **package.fields, **options))
-    await until_loaded(daemon, name)
-
-
-async def until_loaded(daemon: Daemon, name: str) -> None:
-    def states() -> set[str]:
-        return {row.state for row in daemon.api.models.served_model(name).replicas}
-
-    await until(lambda: states() == {"ready"}, 60)
-
-
-def silence(group: DaemonGroup, name: str) -> None:
-    """Kill a node and black-hole its links, so that its peers see no connection close."""
-    group.shared.laboratory.faults.add(frozenset({group.fleet.daemons[name].context.me}))
-    group.fleet.kill(name)
-
-
-async def in_thread(work: Callable[[], Any]) -> Any:
-    return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
 async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path: Path) -> None:
@@ -179,13 +133,6 @@ def greedy(folder: Path, prompt: list[str], count: int) -> str:
         logits = reference_logits(folder, tokens)
         tokens.append(4 + int(logits[4:].argmax()))
     return " ".join(WORDS[token] for token in tokens[len(prompt) :])
-
-
-def status_of(base_url: str, path: str, **headers: str) -> tuple[int, str]:
-    connection = http.client.HTTPConnection(base_url.split("/")[2], timeout=patience.HUNG_S)
-    connection.request("GET", path, headers=headers)
-    with connection.getresponse() as response:
-        return response.status, json.load(response).get("error", {}).get("code", "")
 
 
 def check_protocol(client: openai.OpenAI, ask: Callable[..., Any], wanted: str) -> None:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import zlib
-from functools import cache
 from random import Random
 from typing import Any
 
 import jsonschema
 import numpy as np
 import pytest
-from byte_decoder import END, TEMPLATES, byte_tokenizer
+from byte_decoder import END
 from msgspec import msgpack
 from openai.types import completion_create_params as completion_params
 from openai.types.chat import completion_create_params as chat_params
@@ -30,46 +29,7 @@ from meshd.apps.serving.worker.conversation import Conversation
 from meshd.apps.serving.worker.decoder_stage import sample_token
 from protocols.errors import MeshError
 from protocols.serve import Sampling
-
-PLACE = {
-    "type": "object",
-    "properties": {"city": {"type": "string", "maxLength": 6}, "unit": {"$ref": "#/$defs/Unit"}},
-    "required": ["city", "unit"],
-    "$defs": {"Unit": {"enum": ["°C", '}"{', "<tool_call>"]}},
-}
-"""A schema with a reference, and with values that look like syntax."""
-
-TOOLS = [
-    {"type": "function", "function": {"name": "weather", "parameters": PLACE}},
-    {"type": "function", "function": {"name": "weather_now"}},
-]
-"""Two tools, of which one has no parameters and the other's name as a prefix."""
-
-HELLO = {"role": "user", "content": "Hello"}
-"""A first message."""
-
-HISTORY = [
-    HELLO,
-    {
-        "role": "assistant",
-        "content": None,
-        "tool_calls": [
-            {"id": "1", "type": "function", "function": {"name": "f", "arguments": '{"é": 1}'}}
-        ],
-    },
-    {"role": "tool", "tool_call_id": "1", "content": [{"type": "text", "text": "sunny"}]},
-]
-"""A conversation with a tool call and its result."""
-
-
-@cache
-def model(family: str) -> Conversation:
-    return Conversation(Vocabulary(json.dumps(byte_tokenizer()), TEMPLATES[family], {}, (END,)))
-
-
-def question(**fields: Any) -> Question:
-    body = json.dumps({"model": "m", "messages": [HELLO]} | fields).encode()
-    return parse_request(body, ChatRequest).questions()[0]
+from tests.apps.serving.tool_conversations import HELLO, HISTORY, PLACE, TOOLS, model, question
 
 
 def respond(family: str, asked: Question, seed: int, wish: str = "") -> tuple[str, list[Any]]:

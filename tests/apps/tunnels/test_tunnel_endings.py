@@ -20,7 +20,7 @@ from meshd.host.config import Config
 from meshd.routing.tolerances import PROMPT
 from protocols.errors import MeshError
 from tests import patience
-from tests.apps.tunnels.test_tunnels import port_of
+from tests.apps.tunnels.tunnel_ports import port_of
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 
 pytestmark = pytest.mark.long

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 import trio
 
-from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, ProxyRequest, TunnelReport
+from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, ProxyRequest
 from meshd.apps.tunnels.tunnel_exit import EXPOSURES_MAX
 from meshd.core import PayloadOffered
 from meshd.daemon.applications import streams
@@ -23,9 +23,8 @@ from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY
 from protocols.stream import Target
 from protocols.types import SECOND, PacketId
 from tests import patience
+from tests.apps.tunnels.tunnel_ports import port_of
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
-
-Rows = AsyncIterator[TunnelReport]
 
 
 @asynccontextmanager
@@ -56,10 +55,6 @@ async def diamond(folder: Path) -> AsyncIterator[tuple[DaemonGroup, Daemon, Daem
         fleet.nursery.start_soon(trio.serve_listeners, echo, listeners)
         with patience.fail_after(30):
             yield group, near, far, listeners[0].socket.getsockname()[1]
-
-
-async def port_of(rows: Rows) -> int:
-    return int((await anext(rows)).address.rpartition(":")[2])
 
 
 async def echoed(stream: trio.SocketStream, data: bytes) -> bytes:

@@ -15,7 +15,7 @@ from meshd.scheduler.jobs.ledger import _requested_region
 from protocols.client import Permit
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import AreaSpec, PlacementSpec, RegionSpec
-from tests.daemon.api.test_auth import ACME, CLIENT, SEED, T0, code
+from tests.daemon.api.capability_checks import ACME, CLIENT, SEED, T0, code
 
 EUROPE = find_region("europe")
 LONDON = find_region("London")

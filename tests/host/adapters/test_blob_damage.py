@@ -28,6 +28,7 @@ from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid
 from sim.engine.blob_store import MemoryBlobStore
+from tests.host.adapters.damaged_blobs import flip
 
 LIMIT = 1 << 20
 """The limit of the stores in these tests."""
@@ -50,19 +51,6 @@ def disk(tmp_path: Path) -> BlobStore:
 @pytest.fixture(params=["disk", "memory"])
 def store(request: pytest.FixtureRequest, disk: BlobStore) -> Any:
     return disk if request.param == "disk" else MemoryBlobStore(LIMIT)
-
-
-def flip(store: Any, cid: Cid, offset: int) -> None:
-    """Flip a bit of a blob's file, and keep the file's size and date."""
-    if isinstance(store, MemoryBlobStore):
-        store.flip(cid, 8 * offset, spares_copy=True)
-        return
-    path = store.folder / cid
-    before = path.stat()
-    data = bytearray(path.read_bytes())
-    data[offset] ^= 1
-    path.write_bytes(data)
-    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 def reports_of(store: Any) -> list[Cid]:

@@ -12,7 +12,14 @@ from functools import partial
 import pytest
 import trio
 from libp2p.tools.anyio_service.trio_manager import TrioManager
-from test_libp2p_kit import (
+
+from meshd.core import FrameReceived, LinkDown, LinkUp
+from meshd.core.ports import LinkPort
+from meshd.host.adapters.libp2p.links import TransportLimits
+from meshd.host.adapters.libp2p.stream import LinkLimits
+from protocols.frame import FRAME_BYTES_MAX, encode_frame
+from tests import patience
+from tests.host.adapters.libp2p_hosts import (
     ANYWHERE,
     identity,
     join,
@@ -23,13 +30,6 @@ from test_libp2p_kit import (
     tasks,
     until,
 )
-
-from meshd.core import FrameReceived, LinkDown, LinkUp
-from meshd.core.ports import LinkPort
-from meshd.host.adapters.libp2p.links import TransportLimits
-from meshd.host.adapters.libp2p.stream import LinkLimits
-from protocols.frame import FRAME_BYTES_MAX, encode_frame
-from tests import patience
 
 
 async def test_a_link_comes_up_at_both_ends() -> None:

@@ -13,17 +13,6 @@ from libp2p.peer.id import ID
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 from multiaddr import Multiaddr
-from test_client_requests import DATA, NAME, RUNNING, FakeService, chunks, framed
-from test_libp2p_kit import (
-    HostUnderTest,
-    identity,
-    join,
-    raw_host,
-    raw_stream,
-    running_hosts,
-    tasks,
-    until,
-)
 
 from meshd.core import LinkDown, LinkUp
 from meshd.host.adapters.libp2p.client_requests import ClientRequests, RequestLimits
@@ -34,6 +23,17 @@ from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Kept, Status
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.types import JobId
 from tests import patience
+from tests.host.adapters.client_harness import DATA, NAME, RUNNING, FakeService, chunks, framed
+from tests.host.adapters.libp2p_hosts import (
+    HostUnderTest,
+    identity,
+    join,
+    raw_host,
+    raw_stream,
+    running_hosts,
+    tasks,
+    until,
+)
 
 
 async def connect(host: Any, to: HostUnderTest) -> Any:

@@ -12,7 +12,11 @@ import pytest
 import trio
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.security.insecure.transport import PLAINTEXT_PROTOCOL_ID, InsecureTransport
-from test_libp2p_kit import (
+
+from meshd.core import Event, LinkDown, LinkFailed, LinkUp
+from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
+from protocols.errors import MeshError
+from tests.host.adapters.libp2p_hosts import (
     ANYWHERE,
     failure,
     identity,
@@ -24,10 +28,6 @@ from test_libp2p_kit import (
     running_hosts,
     until,
 )
-
-from meshd.core import Event, LinkDown, LinkFailed, LinkUp
-from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
-from protocols.errors import MeshError
 
 
 async def test_another_node_at_the_address() -> None:

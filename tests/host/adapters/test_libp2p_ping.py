@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 from libp2p.host import ping
-from test_libp2p_kit import raw_host, raw_stream, running_hosts, until
 
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.libp2p import links
 from meshd.host.adapters.libp2p.links import TransportLimits
 from tests import patience
+from tests.host.adapters.libp2p_hosts import raw_host, raw_stream, running_hosts, until
 
 
 async def test_identify_names_meshd_and_its_version() -> None:

@@ -15,7 +15,12 @@ from libp2p.network.stream.exceptions import StreamEOF, StreamReset
 from libp2p.peer.id import ID
 from libp2p.security.insecure.transport import PLAINTEXT_PROTOCOL_ID, InsecureTransport
 from multiaddr import Multiaddr
-from test_libp2p_kit import (
+
+from meshd.core import LinkDown, LinkUp
+from meshd.host.adapters.libp2p.links import TransportLimits
+from protocols.link import PROTOCOL
+from tests import patience
+from tests.host.adapters.libp2p_hosts import (
     ANYWHERE,
     failure,
     identity,
@@ -26,11 +31,6 @@ from test_libp2p_kit import (
     running_hosts,
     until,
 )
-
-from meshd.core import LinkDown, LinkUp
-from meshd.host.adapters.libp2p.links import TransportLimits
-from protocols.link import PROTOCOL
-from tests import patience
 
 
 async def wait_for_close(stream: trio.SocketStream) -> None:

@@ -10,7 +10,7 @@ from huggingface_hub import hf_hub_download
 from huggingface_hub.errors import LocalEntryNotFoundError
 
 from meshd.host.jobfiles.onnx_split import split_model
-from tests.host.jobfiles.test_pipeline import assert_same
+from tests.host.jobfiles.staged_models import assert_same
 
 TEXTS = 4
 """The number of texts in the batch."""

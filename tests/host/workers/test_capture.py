@@ -7,10 +7,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from test_wasm import output_of
 from worker_harness import WorkerHarness
 
 from meshd.host.workers.child import capture
+from tests.host.workers.wasm_programs import output_of
 
 pytestmark = pytest.mark.linux("/dev/stdout opens the file again")
 

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 import trio
-from test_wasm import CAT, output_of, run
 from worker_harness import WorkerHarness
 
 from meshd.host.workers import compiled_modules
@@ -15,6 +14,7 @@ from meshd.host.workers.pool import WorkerPool
 from protocols.cid import cid_of
 from protocols.types import SECOND
 from tests import patience
+from tests.host.workers.wasm_programs import CAT, output_of, run
 
 pytestmark = pytest.mark.long
 

@@ -14,20 +14,14 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from worker_harness import WorkerHarness
 
 from meshd.cli import doctor
 from meshd.cli.sandbox_report import expected_sandbox
-from meshd.core import ShardCheckpointed, ShardFinished
-from meshd.host.workers.environments import EnvironmentCache
-from meshd.host.workers.interpreters import own_interpreter
 from meshd.host.workers.pool import WorkerPool
-from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.sandbox import image_root, policy, support
 from meshd.host.workers.sandbox.confinement import Confinement, confining
 from meshd.host.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
-from protocols.jobspec import PlatformImage, RunOptions
 from protocols.types import SECOND
 from tests import patience
 from tests.host.images.image_builder import (
@@ -43,6 +37,7 @@ from tests.host.images.image_builder import (
     whiteout,
     write_layout,
 )
+from tests.host.workers.image_harness import ImageHarness, busybox, two_files
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("user namespaces"), needs("busybox")]
 
@@ -124,47 +119,6 @@ OUTPUTS = {
     "user and group": "1000\n50\n",
 }
 """The output that the OCI specifications call for in each of `CASES`."""
-
-
-class ImageHarness(WorkerHarness):
-    """A harness that runs commands in images, and records their checkpoints."""
-
-    def __init__(self, pool: WorkerPool, folder: Path, bytes_max: int = 1 << 30) -> None:
-        self.cache = EnvironmentCache(folder / "environments", bytes_max)
-        self.checkpoints: list[ShardCheckpointed] = []
-        pythons = NodePythons(own_interpreter(), self.cache)
-        super().__init__(pool, folder / "blobs", allow_commands=True, pythons=pythons)
-
-    def _post(self, event) -> None:
-        if isinstance(event, ShardCheckpointed):
-            self.checkpoints.append(event)
-        else:
-            super()._post(event)
-
-    def start(
-        self,
-        image: Image,
-        *command: str,
-        env: dict | None = None,
-        options: dict | None = None,
-        **fields,
-    ) -> str:
-        layers = tuple(self.blobs.put(each.data) for each in image.layers)
-        stored = PlatformImage(self.blobs.put(image.config_json), layers)
-        given = RunOptions(image={"linux/amd64": stored}, env=env or {}, **options or {})
-        return self.order(kind="command", command=command, given_options=given, **fields)
-
-    async def finish(self, image: Image, *command: str, **fields) -> ShardFinished:
-        return await self.answer(self.start(image, *command, **fields))
-
-    async def output(self, image: Image, *command: str, **fields) -> str:
-        finished = await self.finish(image, *command, **fields)
-        assert finished.code == "ok", finished
-        return self.blobs.get(finished.output).decode()
-
-
-def busybox(*entries, **config: object) -> Image:
-    return Image([busybox_layer(), layer(*entries)], config)
 
 
 @pytest.fixture
@@ -347,7 +301,7 @@ KILLED_WHILE_UNPACKING = """
 import os, signal, sys, trio
 from pathlib import Path
 from meshd.host.workers.pool import WorkerPool
-from test_image_commands import ImageHarness, two_files
+from tests.host.workers.image_harness import ImageHarness, two_files
 
 def kill_at_second_file(event, arguments):
     if event == "open" and str(arguments[0]).endswith("second"):
@@ -363,10 +317,6 @@ sys.addaudithook(kill_at_second_file)
 trio.run(main, Path(sys.argv[1]))
 """
 """A node that is killed when it has unpacked the first file of `two_files`."""
-
-
-def two_files() -> Image:
-    return busybox(file("first", "1"), file("second", "2"))
 
 
 async def test_kill_during_unpacking_leaves_no_half_image(

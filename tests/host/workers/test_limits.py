@@ -10,13 +10,13 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
-from test_wasm import OPEN, READ, WRITE, open_call, output_of, program, run
 from worker_harness import WorkerHarness
 
 from meshd.core import RunShard
 from meshd.host.workers.child import process_tree, watch
 from meshd.host.workers.child.run_folder import RunFolder
 from protocols.errors import MeshError
+from tests.host.workers.wasm_programs import OPEN, READ, WRITE, open_call, output_of, program, run
 
 pytestmark = pytest.mark.long
 

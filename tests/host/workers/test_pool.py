@@ -22,29 +22,11 @@ from meshd.host.workers.pool import WorkerPool
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid
 from tests import patience
-
-
-def npy(array: Any) -> bytes:
-    file = io.BytesIO()
-    np.save(file, array)
-    return file.getvalue()
-
-
-def model_of(*nodes: Any, x: Any, y: Any = None, initializers: Any = ()) -> bytes:
-    outputs = [y or helper.make_tensor_value_info("y", TensorProto.FLOAT, None)]
-    graph = helper.make_graph(list(nodes), "g", [x], outputs, list(initializers))
-    opset = [helper.make_opsetid("", 17)]
-    return bytes(helper.make_model(graph, opset_imports=opset, ir_version=8).SerializeToString())
-
-
-FLOATS = helper.make_tensor_value_info("x", TensorProto.FLOAT, ["N"])
-"""The ONNX declaration of an input `x` that is a vector of floats."""
+from tests.host.workers.small_models import FLOATS, NEGATE, model_of, npy
 
 SHAPE = helper.make_tensor_value_info("x", TensorProto.INT64, ["N"])
 """The ONNX declaration of an input `x` that is a vector of integers, used as a shape."""
 
-NEGATE = model_of(helper.make_node("Neg", ["x"], ["y"]), x=FLOATS)
-"""An ONNX model that negates its input."""
 
 FILL = model_of(helper.make_node("ConstantOfShape", ["x"], ["y"]), x=SHAPE)
 """An ONNX model that outputs zeros in the shape given as input, used to exceed limits."""

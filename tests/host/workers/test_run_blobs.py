@@ -12,8 +12,8 @@ from meshd.host.adapters import blob_store
 from meshd.host.workers import environments
 from meshd.host.workers.child import arrays
 from meshd.host.workers.environments import EnvironmentCache, Reserve
-from tests.host.adapters.test_blob_damage import flip
-from tests.host.workers.test_pool import NEGATE, npy
+from tests.host.adapters.damaged_blobs import flip
+from tests.host.workers.small_models import NEGATE, npy
 from tests.host.workers.worker_harness import WorkerHarness
 
 

@@ -23,7 +23,7 @@ from meshd.network.blobs.pins import IDLE_NS, REPAIR_AGAIN_NS
 from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.types import SECOND
-from tests.network.blobs.test_push import CID, DATA, ME, T0, new_blobs, want
+from tests.network.blobs.small_blobs import CID, DATA, ME, T0, new_blobs, want
 
 NOTE = Note("blob-damaged", {"cid": CID})
 """The report of damage to the test blob."""

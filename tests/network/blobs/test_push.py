@@ -11,14 +11,12 @@ from meshd.core import (
     BlobPushed,
     BlobRejected,
     BlobStored,
-    BlobWanted,
     Effect,
     OpenBlob,
     PayloadArrived,
     PayloadOffered,
     ReadBlob,
     ReleaseBlob,
-    Started,
     TimerFired,
     WriteBlob,
 )
@@ -27,39 +25,19 @@ from meshd.network.blobs import server
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.disk_effects import perform_disk_effects
 from meshd.network.blobs.pins import IDLE_NS
-from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Chunk, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid, Instant, NodeId, PacketId
 from sim.engine.blob_store import MemoryBlobStore
-
-T0 = 1_000 * SECOND
-"""Mission time at which each test starts."""
-
-ME = NodeId("me")
-"""Id of the node under test."""
-
-SOURCE = NodeId("source")
-"""Id of the node that pushes the blob."""
+from tests.network.blobs.small_blobs import CID, DATA, ME, SOURCE, T0, new_blobs, want
 
 OTHER = NodeId("other")
 """Id of a third node."""
 
-DATA = b"small"
-"""Content of the test blob, which is small enough to be pushed."""
-
-CID = cid_of(DATA)
-"""Content id of the test blob."""
 
 WRITTEN = WriteBlob(CID, 0, DATA, len(DATA))
 """The effect that writes the whole test blob to disk."""
-
-
-def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(ME, PlanRouter(ME))
-    fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
-    return fetcher
 
 
 def push(
@@ -68,10 +46,6 @@ def push(
     chunk = protocols.BLOB.encode(Chunk(Cid(name) or cid_of(data), 0, len(data), data))
     arrived = PayloadArrived(PacketId("p"), source, "blob", chunk, T0, (source, ME), (T0, T0))
     return blobs.handle(arrived, now)
-
-
-def want(blobs: Blobs, source: NodeId = SOURCE, data: bytes = DATA) -> list[Effect]:
-    return blobs.handle(BlobWanted(cid_of(data), source, 60 * SECOND), T0)
 
 
 def queue_fetch(blobs: Blobs) -> bytes:

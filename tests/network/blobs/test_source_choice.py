@@ -28,7 +28,7 @@ from meshd.routing.router import PredictedHop, Prediction
 from protocols.blob import REFERRALS_MAX, BlobMessage, FetchState, Missing, Pending, Referral, Want
 from protocols.cid import cid_of
 from protocols.types import SECOND, NodeId
-from tests.network.blobs.test_fetch import (
+from tests.network.blobs.piece_fetches import (
     CID,
     ME,
     OTHER,

@@ -21,7 +21,7 @@ from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.forward import Accepted, Packet, Parcel, Undelivered
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, SECOND, NodeId, PacketId
-from tests.network.forwarding.test_forwarder import LINE, T0, A, B, C, ForwarderHarness, to
+from tests.network.forwarding.forwarder_harness import LINE, T0, A, B, C, ForwarderHarness, to
 
 LATE_NS = 2 * SECOND
 """Acknowledgement delay that makes the node under test consider itself overloaded."""

@@ -22,7 +22,7 @@ from meshd.network.forwarding.neighbours import Neighbours
 from protocols.link import Heartbeat, Instance
 from protocols.types import SECOND, LinkId, NodeId
 from tests.core.trust.trust_policies import open_trust
-from tests.network.forwarding.test_neighbours import FINISH, L1, L2, A, B, NeighboursHarness
+from tests.network.forwarding.neighbours_harness import FINISH, L1, L2, A, B, NeighboursHarness
 
 NOW = 4 * FINISH
 """A time after the last planned contact, so that only standing links exist."""

@@ -11,8 +11,17 @@ from meshd.routing import clocks
 from protocols.forward import Accepted, Hop, Packet, Refused
 from protocols.link import Heartbeat
 from protocols.types import MILLISECOND, SECOND, LinkId
-from tests.network.forwarding.test_forwarder import LINE, T0, A, B, C, ForwarderHarness, P, packet
-from tests.network.forwarding.test_forwarder import to as frame_to
+from tests.network.forwarding.forwarder_harness import (
+    LINE,
+    T0,
+    A,
+    B,
+    C,
+    ForwarderHarness,
+    P,
+    packet,
+)
+from tests.network.forwarding.forwarder_harness import to as frame_to
 
 TO_B = LinkId(1)
 """The id that the harness gives to the link to B."""

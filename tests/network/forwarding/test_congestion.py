@@ -18,7 +18,7 @@ from protocols.forward import Accepted, Backlog, FlowKind, Hop, Packet, Refused,
 from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId, PacketId
-from tests.network.forwarding.test_forwarder import (
+from tests.network.forwarding.forwarder_harness import (
     DIAMOND,
     LINE,
     NODES,

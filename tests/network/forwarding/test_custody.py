@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import msgspec
-from test_forwarder import LINE, T0, A, B, C, ForwarderHarness, P, packet, to
 
 import protocols
 from meshd.core import Effect, Persist, Started
 from protocols.forward import Accepted, Hop, Packet
 from protocols.types import SECOND
+from tests.network.forwarding.forwarder_harness import (
+    LINE,
+    T0,
+    A,
+    B,
+    C,
+    ForwarderHarness,
+    P,
+    packet,
+    to,
+)
 
 ROW = "custody/p/2"
 """Key of the row in which the first relay stores the test packet."""

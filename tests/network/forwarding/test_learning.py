@@ -16,7 +16,7 @@ from protocols.features import V4, V5
 from protocols.forward import Accepted, Packet, RuleValue
 from protocols.record import Presence
 from protocols.types import MILLISECOND, SECOND, NodeId
-from tests.network.forwarding.test_forwarder import (
+from tests.network.forwarding.forwarder_harness import (
     DIAMOND,
     NODES,
     T0,

@@ -11,7 +11,7 @@ from meshd.core import Effect, PayloadArrived, SendFrame
 from meshd.routing.link_load import AHEAD_MAX_NS
 from protocols.forward import Packet, TransferHint
 from protocols.types import SECOND, NodeId
-from tests.network.forwarding.test_forwarder import LINE, T0, A, B, C, D, ForwarderHarness
+from tests.network.forwarding.forwarder_harness import LINE, T0, A, B, C, D, ForwarderHarness
 
 GIGABYTE = 10**9
 """Number of bytes in a decimal gigabyte."""

@@ -10,7 +10,7 @@ from protocols.forward import Accepted, Packet, authentic
 from protocols.priority import Priority
 from protocols.types import SECOND
 from sim.engine.identity import modelled_authenticator
-from tests.network.forwarding.test_forwarder import (
+from tests.network.forwarding.forwarder_harness import (
     END,
     LINE,
     T0,

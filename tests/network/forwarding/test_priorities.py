@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from test_forwarder import (
+
+from meshd.core import Effect, PayloadAccepted, SendFrame
+from meshd.network.forwarding import custody as limits
+from meshd.network.forwarding.forwarder import BUSY_MAX
+from protocols.forward import Accepted, Refused
+from protocols.priority import Priority
+from protocols.types import SECOND, LinkId, PacketId
+from tests.network.forwarding.forwarder_harness import (
     DIAMOND,
     LINE,
     NODES,
@@ -18,13 +25,6 @@ from test_forwarder import (
     packet,
     to,
 )
-
-from meshd.core import Effect, PayloadAccepted, SendFrame
-from meshd.network.forwarding import custody as limits
-from meshd.network.forwarding.forwarder import BUSY_MAX
-from protocols.forward import Accepted, Refused
-from protocols.priority import Priority
-from protocols.types import SECOND, LinkId, PacketId
 
 
 def test_bulk_crowds_out_nothing_but_bulk() -> None:

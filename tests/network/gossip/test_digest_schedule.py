@@ -11,7 +11,7 @@ from meshd.core import Effect, LinkReady, MessageReceived, Publish, SendFrame, T
 from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS, CALM_NS, CHECK_NS, EAGER_NS
 from protocols.gossip import Digest
 from protocols.types import HOUR, SECOND, LinkId, NodeId
-from tests.network.gossip.test_gossip import T0, gossip, known, presence
+from tests.network.gossip.gossip_harness import T0, gossip, known, presence
 
 STAR = [("hub", leaf) for leaf in "abcd"]
 """The links of a node with four neighbours, each of which has no other."""

@@ -13,7 +13,7 @@ from meshd.network.gossip.peer import RELAY_NS
 from protocols.gossip import Records
 from protocols.record import Record
 from protocols.types import SECOND, NodeId
-from tests.network.gossip.test_gossip import (
+from tests.network.gossip.gossip_harness import (
     LINK,
     T0,
     A,

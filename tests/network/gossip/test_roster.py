@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from test_gossip import LINK, T0, A, B, C, give, gossip, known, presence, record, settle
 
 import protocols
 from meshd.core import (
@@ -25,6 +24,19 @@ from protocols.gossip import Digest, Records, Span
 from protocols.record import Record
 from protocols.types import HOUR, SECOND, NodeId
 from sim.engine.identity import modelled_verifier
+from tests.network.gossip.gossip_harness import (
+    LINK,
+    T0,
+    A,
+    B,
+    C,
+    give,
+    gossip,
+    known,
+    presence,
+    record,
+    settle,
+)
 
 
 def roster(*records: Record) -> Roster:

@@ -34,7 +34,7 @@ from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.core.trust.trust_policies import open_trust
-from tests.network.gossip.test_gossip import LINK, A, B, give, presence, record, settle
+from tests.network.gossip.gossip_harness import LINK, A, B, give, presence, record, settle
 
 YEAR = 365 * 24 * HOUR
 NOW = 56 * YEAR

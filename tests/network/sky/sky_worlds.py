@@ -7,10 +7,11 @@ from random import Random
 
 from meshd.core import BlobStored, Publish, RecordsLoaded, SendFrame
 from meshd.orbits.sky.element_schedule import TICK_NS
+from protocols.certificate import Revocations
 from protocols.priority import Priority
 from protocols.record import Statement, sign
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
-from protocols.types import SECOND, NodeId
+from protocols.types import HOUR, SECOND, NodeId
 from sim.engine.host import Host
 from sim.engine.identity import modelled_signer
 from sim.world import World
@@ -56,3 +57,10 @@ def count_blob_bytes(world: World) -> Counter[tuple[str, str]]:
 
     world.handlers[SendFrame] = send
     return sent
+
+
+def revoke(world: World, at: str, *serials: int) -> None:
+    operator = world.authorities.ids[0]
+    statement = Statement(operator, max(serials), world.now, 1_000 * HOUR, Revocations(serials))
+    world.inject(world.host(at), RecordsLoaded((sign(statement, modelled_signer(operator)),)))
+    world.run_for(5 * SECOND)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from meshd.core import HeldVersion, RecordsLoaded
+from meshd.core import HeldVersion
 from meshd.core.trust.certificates import seal
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.trust import SkyAuthority
@@ -22,16 +22,15 @@ from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.sky import sky_from_parts
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from meshd.routing.retirements import retirements_in
-from protocols.certificate import Revocations, SignedCertificate, decode_certificate
+from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.cid import cid_of
 from protocols.errors import MeshError
-from protocols.record import Statement, sign
 from protocols.sky import VERSION_BYTES_MAX, ListedVersion, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.identity import modelled_signer
 from sim.world import World, WorldOptions
-from tests.network.sky.sky_worlds import numbers, publish, signed, stored
-from tests.orbits.sky.test_versions import OSLO, orbit
+from tests.network.sky.sky_worlds import numbers, publish, revoke, signed, stored
+from tests.orbits.sky.sample_versions import OSLO, orbit
 from tests.sim.sample_worlds import cabled
 
 POLICY = TrustPolicy((Operator("one", "", ("ONE *", "Oslo")), Operator("two", "", ("[a-z]*",))))
@@ -57,13 +56,6 @@ def recertify(world: World, name: str, **fields: object) -> None:
     host.config = replace(host.config, trust=trust)
     world.restart(name)
     world.run_for(20 * SECOND)
-
-
-def revoke(world: World, at: str, *serials: int) -> None:
-    operator = world.authorities.ids[0]
-    statement = Statement(operator, max(serials), world.now, 1_000 * HOUR, Revocations(serials))
-    world.inject(world.host(at), RecordsLoaded((sign(statement, modelled_signer(operator)),)))
-    world.run_for(5 * SECOND)
 
 
 def test_two_operators_publish_side_by_side_with_their_own_authority() -> None:

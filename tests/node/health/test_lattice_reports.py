@@ -9,8 +9,8 @@ from meshd.core import StandingJobWanted
 from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MINUTE, SECOND
-from tests.node.health.test_reports import find, shown
-from tests.sim.test_lattice_mesh import best_path, mesh
+from tests.node.health.reported_problems import find, shown
+from tests.sim.lattice_worlds import best_path, mesh
 
 pytestmark = pytest.mark.long
 

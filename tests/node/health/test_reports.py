@@ -12,12 +12,11 @@ from meshd.core import (
     BlobWanted,
     FilePublished,
     ProblemOccurred,
-    ProblemsFound,
     StandingJobStopped,
     StoreChanged,
 )
 from meshd.node.health import dossiers
-from meshd.node.health.dossiers import DOSSIER_ROW, KnownProblem
+from meshd.node.health.dossiers import DOSSIER_ROW
 from meshd.node.health.own_problems import INCIDENT_NS, INCIDENTS_MAX, PROBLEMS_ROW
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky.timescale import DAY
@@ -29,8 +28,8 @@ from protocols.types import HOUR, MINUTE, SECOND, Duration
 from sim.drivers.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
 from sim.world import World, WorldOptions
-from tests.sim import standing_worlds
-from tests.sim import test_standing_unattended as unattended
+from tests.node.health.reported_problems import find, shown
+from tests.sim import standing_orders, standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
 
 START = 20_000 * DAY
@@ -62,17 +61,6 @@ def wired(names: str = "ab", **options: int) -> World:
         world.connect(one, other)
     world.run_for(SECOND)
     return world
-
-
-def shown(world: World, at: str = "n1", of: str = "n0") -> dict[str, KnownProblem]:
-    host = world.host(at)
-    known = host.running.health.problems_of(world.host(of).id, host.local_time(world.now))
-    return {each.code: each for each in known}
-
-
-def find(world: World, name: str, *codes: str, detail: str = "x") -> None:
-    problems = tuple((code, detail) for code in codes)
-    world.inject(world.host(name), ProblemsFound("test", problems))
 
 
 def reboot(world: World, name: str) -> None:
@@ -141,7 +129,7 @@ def test_a_program_that_cannot_be_fetched_is_shown_at_the_next_pass() -> None:
 def test_a_standing_job_that_waits_for_room_is_shown_until_it_is_stopped() -> None:
     station = standing_worlds.GROUND
     satellite = standing_worlds.SATELLITE
-    world = unattended.ordered(size=100_000)
+    world = standing_orders.ordered(size=100_000)
     world.host(satellite).blobs.bytes_max = 110_000
     standing_worlds.publish(world, "images/a", "images/b")
     standing_worlds.until(world, 106)

@@ -51,7 +51,7 @@ from protocols.sketch import Sketch
 from protocols.sky import ListedVersion
 from protocols.types import MINUTE, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.protocols import test_messages
+from tests.protocols import field_strategies
 
 HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", SECOND, 0, 1.0)
 """The header of every recording in these tests."""
@@ -96,7 +96,7 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
     if kind in (Sketch, OutputFile, PublishedFile, BookedRun, ListedVersion):
-        return test_messages.values(msgspec.inspect.type_info(kind))
+        return field_strategies.values(msgspec.inspect.type_info(kind))
     hints = get_type_hints(kind, include_extras=True).items()
     fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
     return st.builds(kind, **{name: values(hint) for name, hint in fields.items()})

@@ -12,7 +12,7 @@ from meshd.orbits.contacts import LinkPolicy, build_plan
 from meshd.orbits.contacts.starvation import describe_starvation
 from protocols.types import MINUTE
 from sim.scenario.topology import build_topology
-from tests.orbits.contacts.test_fair_antennas import FAIR, T0, sky_with, train
+from tests.orbits.contacts.polar_trains import FAIR, T0, sky_with, train
 from tests.sim.modes.drawn_traffic import scenario_with
 
 TRAIN = "+".join(f"D/10h30:525:sso:1/1/0:{number / 2}" for number in range(6))

@@ -13,23 +13,16 @@ import numpy as np
 import pytest
 
 from meshd.base.intake.places import split_places
-from meshd.base.intake.text import Document
 from meshd.host.adapters.sky_files import load_sky, load_stations
 from meshd.host.adapters.user_files import read_user_settings, read_user_text
-from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from meshd.queries.interchange.ion import read_ion
 from protocols.errors import InputError
 from protocols.types import HOUR
 from sim.experiment import open_scenario, prepare
-from sim.scenario.files import EXPERIMENTS, to_toml
+from sim.scenario.files import to_toml
+from tests.orbits.sky.omm_writers import MESSAGES, WRITERS
 from tests.orbits.sky.orbit_tables import HIGH, LOW, OEM, T0, omm, sgp4_states
-from tests.orbits.sky.test_formats import MESSAGES, WRITERS
-
-LINES = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)[:90]
-"""The first 90 lines of the bundled OneWeb catalogue."""
-
-TLE = "".join(LINES)
-"""A catalogue of 30 OneWeb satellites in TLE format."""
+from tests.orbits.sky.sample_catalog import LINES, TLE, loaded
 
 ORBITS = {"TLE": TLE, "OEM": OEM} | {name: write(MESSAGES) for name, write in WRITERS.items()}
 """A sample text in each format of orbital data, keyed by the format's name."""
@@ -60,10 +53,6 @@ SAVED = {
     "zip": zipped,
 }
 """Functions that encode a text as various programs would save it, keyed by a description."""
-
-
-def loaded(*texts: str) -> LoadedSky:
-    return sky_from_documents([Document(f"file-{n}", text) for n, text in enumerate(texts)])
 
 
 @pytest.mark.parametrize("how", SAVED)

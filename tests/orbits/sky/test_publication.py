@@ -21,7 +21,7 @@ from meshd.orbits.sky.publication import PAST_VERSIONS_MAX, publish_version, wit
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from protocols.errors import InputError, NotFound
 from protocols.types import HOUR, MINUTE
-from tests.orbits.sky.test_versions import OSLO, T0, orbit, sky_of
+from tests.orbits.sky.sample_versions import OSLO, T0, orbit, sky_of
 
 DAY = 24 * HOUR
 

@@ -18,7 +18,7 @@ from meshd.orbits.sky.signing_check import Intent, check_manifest
 from meshd.orbits.sky.versions import SkyVersion
 from protocols.errors import MeshError
 from protocols.types import HOUR
-from tests.orbits.sky.test_versions import LIMA, OSLO, T0, orbit, sky_of
+from tests.orbits.sky.sample_versions import LIMA, OSLO, T0, orbit, sky_of
 
 INTENT = Intent(T0 + HOUR, sky_of([1]), stations=[OSLO], closed=["lima"])
 """A request for one orbit, one new station and one closed station."""

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from backports import zstd
 
-from meshd.orbits.sky import Elements, Sky, sky_from_preset
+from meshd.orbits.sky import Sky, sky_from_preset
 from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.changes import (
     BookingChange,
@@ -26,26 +26,11 @@ from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.proposal import Proposer
 from meshd.orbits.sky.sky import sky_from_parts
 from meshd.orbits.sky.sources import LoadedSky
-from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.tables import Segment, Tables
-from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
+from meshd.orbits.sky.versions import sky_with_versions
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND
-
-T0 = 1_767_225_600 * SECOND
-"""The reference time of these tests, 2026-01-01T00:00:00Z."""
-
-OSLO = GroundStation("Oslo", 60.0, 11.0)
-LIMA = GroundStation("Lima", -12.0, -77.0)
-
-
-def orbit(number, hour=0):
-    epoch = T0 + hour * HOUR
-    return Elements(f"sat-{number}", number, epoch, 53.0, number / 2, 1e-4, 90.0, 10.0, 15.2)
-
-
-def sky_of(numbers, hour=0, stations=()) -> Sky:
-    return sky_from_parts(Sgp4.of_histories([(orbit(n, hour),) for n in numbers]), None, stations)
+from tests.orbits.sky.sample_versions import LIMA, OSLO, T0, orbit, sky_of, version
 
 
 def ephemeris(number, first_hour, last_hour) -> Sky:
@@ -54,11 +39,6 @@ def ephemeris(number, first_hour, last_hour) -> Sky:
     span = int(instants[0]), int(instants[-1])
     segment = Segment(f"sat-{number}", instants, states, *span, "hermite", 7, f"{span}")
     return sky_from_parts(None, Tables.of([segment]))
-
-
-def version(hour, *changes, issued=0, author="a"):
-    changes = decode_changes(encode_changes(changes))
-    return SkyVersion(T0 + hour * HOUR, T0 + issued, author, 1, changes)
 
 
 def propose(sky, files, hour=2, refused=(), **options):

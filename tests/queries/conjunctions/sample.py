@@ -1,5 +1,7 @@
 """An invented conjunction data message, whose geometry makes its probability easy to derive."""
 
+import re
+
 HEADER = """\
 CCSDS_CDM_VERS = 1.0
 CREATION_DATE = 2026-06-27T08:00:00.000
@@ -35,3 +37,10 @@ MESSAGE = (
     + OBJECT.format(number=2, x="7000.05", y_dot="0.0", z_dot="7.5")
 )
 """Two objects that cross at a right angle, 50 m apart, with a combined error of 40 m each way."""
+
+
+def as_xml(text):
+    body = re.sub(r"COMMENT (.*)", r"<COMMENT>\1</COMMENT>", text.partition("\n")[2])
+    body = re.sub(r"(?m)^(\w+) = ([-\d.]+) \[(.*)\]", r'<\1 units="\3">\2</\1>', body)
+    body = re.sub(r"(?m)^(\w+) = (.*)", r"<\1>\2</\1>", body)
+    return f'<?xml version="1.0"?>\n<cdm id="CCSDS_CDM_VERS" version="1.0">{body}</cdm>'

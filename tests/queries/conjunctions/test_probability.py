@@ -12,7 +12,7 @@ from meshd.queries.conjunctions.messages import parse_messages
 from meshd.queries.conjunctions.probability import assess, integrate_disc
 from protocols.errors import InputError
 from tests import outside_data
-from tests.queries.conjunctions.sample import MESSAGE
+from tests.queries.conjunctions.sample import MESSAGE, as_xml
 
 CASES = outside_data.path("data/cara")
 
@@ -22,13 +22,6 @@ PROBABILITY = ncx2.cdf((10 / 40) ** 2, 2, (50 / 40) ** 2)
 
 def assessed(text):
     return [assess(message, message.radius_m) for message in parse_messages(text)]
-
-
-def as_xml(text):
-    body = re.sub(r"COMMENT (.*)", r"<COMMENT>\1</COMMENT>", text.partition("\n")[2])
-    body = re.sub(r"(?m)^(\w+) = ([-\d.]+) \[(.*)\]", r'<\1 units="\3">\2</\1>', body)
-    body = re.sub(r"(?m)^(\w+) = (.*)", r"<\1>\2</\1>", body)
-    return f'<?xml version="1.0"?>\n<cdm id="CCSDS_CDM_VERS" version="1.0">{body}</cdm>'
 
 
 @pytest.mark.parametrize("sigma", [0.001, 0.3, 5, 1e4])

@@ -3,8 +3,7 @@
 import pytest
 
 from meshd.queries.conjunctions.messages import parse_messages
-from tests.queries.conjunctions.sample import MESSAGE
-from tests.queries.conjunctions.test_probability import as_xml
+from tests.queries.conjunctions.sample import MESSAGE, as_xml
 
 WITHOUT_HBR = MESSAGE.replace("COMMENT HBR = 10 [m]\n", "")
 """The sample message without any radius."""

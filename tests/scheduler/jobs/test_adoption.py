@@ -10,7 +10,7 @@ from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.world import World
-from tests.scheduler.jobs.test_replicator import guardians, ring, status
+from tests.scheduler.jobs.ring_worlds import guardians, ring, status
 
 PAIR = (ShardSpec(command=("0",)), ShardSpec(command=("1",)))
 """Two independent shards, the default content of a test job."""

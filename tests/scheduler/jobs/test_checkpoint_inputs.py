@@ -13,7 +13,15 @@ from protocols.guard import CheckpointAvailable
 from protocols.job import Accept, CheckpointSaved, Finished, Input, Offer, inputs_digest
 from protocols.jobspec import ShardSpec
 from protocols.types import SECOND
-from tests.scheduler.jobs.test_coordinator import OTHER, OUT, T0, A, CoordinatorHarness, J, messages
+from tests.scheduler.jobs.coordinator_harness import (
+    OTHER,
+    OUT,
+    T0,
+    A,
+    CoordinatorHarness,
+    J,
+    messages,
+)
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 

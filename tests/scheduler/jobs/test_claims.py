@@ -33,9 +33,9 @@ from protocols.job import (
 )
 from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND, NodeId
-from tests.scheduler.jobs import test_coordinator as coordinator_tests
-from tests.scheduler.jobs.test_coordinator import B, C, CoordinatorHarness, D, finished, messages
-from tests.scheduler.jobs.test_shard_runner import (
+from tests.scheduler.jobs import coordinator_harness
+from tests.scheduler.jobs.coordinator_harness import B, C, CoordinatorHarness, D, finished, messages
+from tests.scheduler.jobs.runner_harness import (
     INPUT,
     LEADER,
     MODEL,
@@ -170,25 +170,25 @@ def harness(no_probes: None) -> CoordinatorHarness:
     before = CoordinatorHarness()
     after = CoordinatorHarness()
     before.submit(2)
-    rows = job_to_rows(before.coordinator.store.jobs[coordinator_tests.J])
-    after.coordinator._on_replication(BecameLeader(coordinator_tests.J, rows, 2), T0)
+    rows = job_to_rows(before.coordinator.store.jobs[coordinator_harness.J])
+    after.coordinator._on_replication(BecameLeader(coordinator_harness.J, rows, 2), T0)
     return after
 
 
 def claim(shard: int, epoch: int = 1) -> Renew:
-    return Renew((Leased(coordinator_tests.J, shard, epoch),))
+    return Renew((Leased(coordinator_harness.J, shard, epoch),))
 
 
 def test_claimed_shards_are_adopted_and_others_are_placed_anew(harness: CoordinatorHarness) -> None:
     persisted, *other_effects = harness.coordinator.on_renewal(C, claim(0), T0)
     assert isinstance(persisted, Persist)
-    assert messages(other_effects) == [(C, Adopt(coordinator_tests.J, 0, FIRST, 1, ()))]
+    assert messages(other_effects) == [(C, Adopt(coordinator_harness.J, 0, FIRST, 1, ()))]
     assert harness.coordinator.on_renewal(C, claim(0), T0) == [], "sent before `Adopt` arrived"
-    harness.coordinator.on_message(C, Accept(coordinator_tests.J, 0, FIRST), T0)
+    harness.coordinator.on_message(C, Accept(coordinator_harness.J, 0, FIRST), T0)
     assert harness.row(0).phase is Phase.HELD
     assert harness.coordinator.wake(T0 + CLAIM_WINDOW_NS - 1) == []
     assert harness.coordinator.next_deadline() == T0 + CLAIM_WINDOW_NS
-    assert coordinator_tests.offers(harness.coordinator.wake(T0 + CLAIM_WINDOW_NS)) == [
+    assert coordinator_harness.offers(harness.coordinator.wake(T0 + CLAIM_WINDOW_NS)) == [
         (B, 1, FIRST)
     ]
 
@@ -196,17 +196,17 @@ def test_claimed_shards_are_adopted_and_others_are_placed_anew(harness: Coordina
 def test_a_shard_is_adopted_once(harness: CoordinatorHarness) -> None:
     harness.coordinator.on_renewal(C, claim(0), T0)
     late = harness.coordinator.on_renewal(D, claim(0), T0)
-    assert messages(late) == [(D, Release(coordinator_tests.J, 0, 1, "stale-epoch"))]
-    harness.coordinator.on_message(C, Decline(coordinator_tests.J, 0, FIRST, "not-held"), T0)
+    assert messages(late) == [(D, Release(coordinator_harness.J, 0, 1, "stale-epoch"))]
+    harness.coordinator.on_message(C, Decline(coordinator_harness.J, 0, FIRST, "not-held"), T0)
     assert messages(harness.coordinator.on_renewal(C, claim(0), T0)) == [
-        (C, Release(coordinator_tests.J, 0, 1, "stale-epoch"))
+        (C, Release(coordinator_harness.J, 0, 1, "stale-epoch"))
     ]
     assert messages(harness.coordinator.on_renewal(D, claim(0), T0)) == [
-        (D, Adopt(coordinator_tests.J, 0, FIRST + 1, 1, ()))
+        (D, Adopt(coordinator_harness.J, 0, FIRST + 1, 1, ()))
     ]
     harness.coordinator.on_message(D, finished(0, FIRST + 1, "crashed"), T0)
     late = harness.coordinator.on_message(D, finished(0, FIRST + 1, "crashed"), T0)
-    assert (D, Release(coordinator_tests.J, 0, FIRST + 1, "not-the-holder")) in messages(late), (
+    assert (D, Release(coordinator_harness.J, 0, FIRST + 1, "not-the-holder")) in messages(late), (
         "a repeated failure report must not count twice"
     )
 
@@ -219,10 +219,10 @@ def test_a_holder_that_missed_its_adoption_is_adopted_when_it_claims_again(
         e for e in harness.coordinator.on_renewal(C, claim(0), T0) if isinstance(e, PayloadOffered)
     ]
     harness.coordinator.on_packet_lost(
-        PayloadLost(sent.packet, "job", C, "unknown-node", coordinator_tests.A), T0
+        PayloadLost(sent.packet, "job", C, "unknown-node", coordinator_harness.A), T0
     )
     effects = harness.coordinator.on_renewal(C, claim(0), T0)
-    assert messages(effects) == [(C, Adopt(coordinator_tests.J, 0, FIRST + 1, 1, ()))]
+    assert messages(effects) == [(C, Adopt(coordinator_harness.J, 0, FIRST + 1, 1, ()))]
 
 
 def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> None:
@@ -231,13 +231,15 @@ def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> Non
     before.submit(placement=PlacementSpec(nodes=(C,)))
     after.coordinator._on_replication(
         BecameLeader(
-            coordinator_tests.J, job_to_rows(before.coordinator.store.jobs[coordinator_tests.J]), 2
+            coordinator_harness.J,
+            job_to_rows(before.coordinator.store.jobs[coordinator_harness.J]),
+            2,
         ),
         T0,
     )
     assert after.coordinator.on_renewal(B, claim(0), T0) == []
     assert messages(after.coordinator.on_renewal(C, claim(0), T0)) == [
-        (C, Adopt(coordinator_tests.J, 0, FIRST, 1, ()))
+        (C, Adopt(coordinator_harness.J, 0, FIRST, 1, ()))
     ]
 
 
@@ -247,7 +249,7 @@ def test_a_run_survives_a_restart_of_its_leader(no_probes: None) -> None:
     rows = {e.key: e.value for e in before.submit() if isinstance(e, Persist) and e.value}
     after.coordinator.restore(tuple(rows.items()), T0)
     adopted = after.coordinator.on_renewal(B, claim(0), T0)
-    assert messages(adopted) == [(B, Adopt(coordinator_tests.J, 0, 2, 1, ()))]
+    assert messages(adopted) == [(B, Adopt(coordinator_harness.J, 0, 2, 1, ()))]
 
 
 def test_a_former_leader_refuses_no_later_lease(harness: CoordinatorHarness) -> None:
@@ -259,7 +261,7 @@ def test_a_holder_without_a_valid_receipt_loses_the_shard_at_once() -> None:
     harness.submit()
     effects = harness.coordinator.on_bad_receipt(B, finished(), T0)
     assert (B, Release(J, 0, 1, "lease-expired")) in messages(effects)
-    assert coordinator_tests.offers(effects) == [(C, 0, 2)]
+    assert coordinator_harness.offers(effects) == [(C, 0, 2)]
     assert harness.coordinator.on_bad_receipt(B, finished(), T0) == []
 
 

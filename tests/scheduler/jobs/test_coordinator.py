@@ -2,43 +2,30 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import msgspec
 import pytest
 
-import protocols
 from meshd.core import (
     BlobFailed,
     BlobUnwanted,
     BlobWanted,
-    Effect,
     JobSubmitted,
     Note,
     PayloadLost,
     PayloadOffered,
     Persist,
-    PlanLoaded,
     ReportJob,
-    StatementAccepted,
 )
-from meshd.orbits.contacts import plan_from_contacts
-from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs import coordinator as limits
-from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
 from meshd.scheduler.jobs.leases import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement.explain import FIRST
-from meshd.scheduler.placement.node_loads import LoadTable
-from protocols.cid import cid_of
 from protocols.job import (
     Accept,
     Decline,
     Finished,
-    JobMessage,
     Leased,
-    Offer,
     Release,
     Renew,
     ResultReady,
@@ -46,90 +33,24 @@ from protocols.job import (
     ResultUnavailable,
 )
 from protocols.jobspec import JobSpec, ShardSpec
-from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
+    OTHER,
+    OUT,
+    T0,
+    A,
+    B,
+    C,
+    CoordinatorHarness,
+    D,
+    J,
+    finished,
+    messages,
+    offers,
+    reports,
+)
 
 pytestmark = pytest.mark.usefixtures("no_probes")
-
-T0 = 1_000 * SECOND
-"""The time at which each test starts."""
-
-A, B, C, D = NODES = tuple(NodeId(letter) for letter in "ABCD")
-J = JobId("j")
-OUT = cid_of(b"out")
-"""The output of a successful shard."""
-
-OTHER = cid_of(b"other")
-"""A blob that differs from `OUT`."""
-
-IDLE = Beacon(1, 0, 0, 0, 1.0, ("command",))
-"""The beacon of an idle node with one slot for commands."""
-
-
-class CoordinatorHarness:
-    """A coordinator on node A, with the idle nodes B, C and D at delays of 10, 20 and 30 ms."""
-
-    def __init__(self) -> None:
-        star = [(0, site, T0, T0 + 9_000 * SECOND) for site in (1, 2, 3)]
-        plan = plan_from_contacts(
-            ("satellite",) * 4, star, lambda a, b, at: max(a, b) * 10 * MILLISECOND
-        )
-        self.router = PlanRouter(A)
-        self.router.handle(PlanLoaded(plan), T0)
-        for site, node in enumerate(NODES):
-            self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
-        self.loads = LoadTable(A, self.router)
-        self.publish_beacons(T0)
-        self.coordinator = JobCoordinator(A, self.router, self.loads, Random(1))
-
-    def publish_beacons(self, at: int, *nodes: NodeId) -> None:
-        for node in nodes or (B, C, D):
-            self.loads.on_beacon(node, IDLE, at)
-
-    def submit(self, count: int = 1, **changes: object) -> list[Effect]:
-        spec = JobSpec("name", "command", (ShardSpec(command=("true",)),) * count)
-        data = msgspec.msgpack.encode(msgspec.structs.replace(spec, **changes))
-        return self.coordinator.submit(JobSubmitted(J, data), T0)
-
-    def expire_lease(self, shard: int) -> list[Effect]:
-        """Expire the lease of a shard, and return the resulting effects."""
-        job = self.coordinator.store.jobs[J]
-        return [
-            *self.coordinator._leases.expire(job, shard, T0),
-            *self.coordinator._advance(job, T0),
-        ]
-
-    def row(self, shard: int = 0) -> ShardRow:
-        job = self.coordinator.find(J)
-        assert job is not None
-        return job.shards[shard].row
-
-    @property
-    def status(self) -> tuple[JobStatus, str]:
-        job = self.coordinator.find(J)
-        assert job is not None
-        return job.row.status, job.row.code
-
-
-def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
-    return [
-        (e.destination, protocols.JOB.decode(e.payload))
-        for e in effects
-        if isinstance(e, PayloadOffered)
-    ]
-
-
-def reports(effects: list[Effect]) -> list[tuple[str, int | None, str]]:
-    return [(e.what, e.shard, e.code) for e in effects if isinstance(e, ReportJob)]
-
-
-def offers(effects: list[Effect]) -> list[tuple[NodeId, int, int]]:
-    return [(to, m.shard, m.epoch) for to, m in messages(effects) if isinstance(m, Offer)]
-
-
-def finished(shard: int = 0, epoch: int = 1, code: str = "ok") -> Finished:
-    output = OUT if code == "ok" else None
-    return Finished(J, shard, epoch, code, "", output, 3, SECOND)
 
 
 def test_state_is_persisted_before_it_is_announced() -> None:

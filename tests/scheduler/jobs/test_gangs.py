@@ -4,27 +4,6 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from test_coordinator import (
-    OUT,
-    A,
-    CoordinatorHarness,
-    J,
-    finished,
-    messages,
-    offers,
-    reports,
-)
-from test_shard_runner import (
-    INPUT,
-    LEADER,
-    ME,
-    MODEL,
-    make_runner,
-    other_effects,
-    run_finished,
-    runs,
-)
-from test_shard_runner import offer as work
 
 from meshd.core import BlobWanted, Effect
 from meshd.scheduler.jobs.gangs import PARTS_MAX, gangs_of
@@ -43,6 +22,27 @@ from protocols.job import (
 )
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import SECOND, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
+    OUT,
+    A,
+    CoordinatorHarness,
+    J,
+    finished,
+    messages,
+    offers,
+    reports,
+)
+from tests.scheduler.jobs.runner_harness import (
+    INPUT,
+    LEADER,
+    ME,
+    MODEL,
+    make_runner,
+    other_effects,
+    run_finished,
+    runs,
+)
+from tests.scheduler.jobs.runner_harness import offer as work
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 

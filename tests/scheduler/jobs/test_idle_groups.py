@@ -13,9 +13,9 @@ from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.state import RaftOutput
 from protocols.jobspec import PlacementSpec
 from protocols.types import MINUTE, SECOND
+from tests.scheduler.jobs.contact_worlds import ALWAYS, mesh
 from tests.scheduler.jobs.guarded_jobs import full_mesh, guardians_at, spec_of, submit
-from tests.scheduler.jobs.test_passes_and_guardians import ALWAYS, mesh
-from tests.sim import test_zones
+from tests.sim import zone_worlds
 
 NOWHERE = PlacementSpec(nodes=("absent",))
 
@@ -260,7 +260,7 @@ def test_candidates_that_wait_for_a_gap_to_end_hold_up_no_other_election(monkeyp
 @pytest.mark.long
 @pytest.mark.extended
 def test_idle_groups_in_a_lattice_fall_quiet_and_survive_their_leader(sent):
-    world, (origin, sink, *_) = test_zones.mesh(test_zones.ONE_RING)
+    world, (origin, sink, *_) = zone_worlds.mesh(zone_worlds.ONE_RING)
     spec = spec_of(world, sink, placement=NOWHERE)
     jobs = [submit(world, origin, f"job{number}", spec) for number in range(10)]
     world.run_for(8 * SECOND)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from types import SimpleNamespace
 
 import msgspec
-import numpy as np
 import pytest
 
 from meshd.core import JobCancelled, ShardLogged
@@ -17,34 +15,10 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.held_shard import LOG_DROPPED, WITHHELD_MAX
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from protocols.features import NODE_FEATURES, V4
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World, WorldOptions
-
-PERIOD_S = 600
-PASS_S = 60
-RATE_BYTES = 100_000
-"""Number of bytes that a pass carries in each second."""
-
-
-def fleet(slots: dict[str, int], rate_bytes: int = RATE_BYTES, **first_pass_s: int) -> World:
-    """Return a world with a station `ground`, and satellites that first pass at the given times."""
-    names = ["ground", *first_pass_s]
-    rows = [
-        (0, site, begin * SECOND, (begin + PASS_S) * SECOND)
-        for site, first_s in enumerate(first_pass_s.values(), 1)
-        for begin in range(first_s, 7_000, PERIOD_S)
-    ]
-    plan = plan_from_contacts(("satellite",) * len(names), rows, MILLISECOND, (0, 2 * HOUR), names)
-    plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * rate_bytes))
-    world = World(1, plan, physics=WorldOptions(roster="all"))
-    for name in names:
-        world.features = tuple(f for f in NODE_FEATURES if name != "old" or f != V4)
-        world.add(name, name, WorkPolicy(slots.get(name, 1)))
-    world.start()
-    world.run_for(5 * SECOND)
-    return world
+from tests.scheduler.jobs.passing_fleets import PASS_S, RATE_BYTES, ended_s, fleet, steps
 
 
 def spec_of(world: World, shards: int, run_s: float, input_bytes: int = 100, **more) -> JobSpec:
@@ -64,22 +38,6 @@ def submit(world: World, shards: int, run_s: float, at: str = "ground", **more):
 
 def run_to(world: World, second: float) -> None:
     world.run_for(round(second * SECOND) - world.now)
-
-
-def steps(world: World, job, what: str) -> list[tuple[int, str]]:
-    """Return the second and the node of each report of one kind."""
-    return [
-        (at // SECOND, world.name_of(report.node) if report.node else "")
-        for at, report in world.recorder.jobs[job].steps
-        if report.what == what
-    ]
-
-
-def ended_s(world: World, job) -> int:
-    """Return when a job completed, and check that none of its shards was placed twice."""
-    assert steps(world, job, "replaced") == []
-    ((second, _),) = steps(world, job, "completed")
-    return second
 
 
 def test_a_satellite_that_is_about_to_set_neither_gets_nor_steals_work() -> None:

@@ -16,8 +16,8 @@ from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from protocols.receipt import WorkReceipt, read_receipt
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.world import World
-from tests.scheduler.jobs.test_keep_going import BAD, ended, retry, submit, sweep
-from tests.scheduler.jobs.test_replicator import NAMES, ring
+from tests.scheduler.jobs.failing_sweeps import BAD, ended, retry, submit, sweep
+from tests.scheduler.jobs.ring_worlds import NAMES, ring
 
 
 class Books:

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import pytest
-from test_coordinator import OUT, B, C, CoordinatorHarness, D, J, messages, reports
-from test_verification import T0, place_all, submit_verified
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Persist
 from meshd.scheduler.jobs.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import Finished, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
+    OUT,
+    B,
+    C,
+    CoordinatorHarness,
+    D,
+    J,
+    messages,
+    reports,
+)
+from tests.scheduler.jobs.verified_jobs import T0, place_all, submit_verified
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 

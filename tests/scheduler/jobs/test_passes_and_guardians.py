@@ -6,39 +6,19 @@ from collections import Counter
 
 import pytest
 
-from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs import replicator
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant, JobId
 from sim.world import World
+from tests.scheduler.jobs.contact_worlds import ALWAYS, mesh
 from tests.sim import wrong_passes
 from tests.sim.wrong_passes import HARD_CASES, with_error, world_of
-
-ALWAYS = [(0, 4 * HOUR)]
-"""The contacts of two nodes that never lose each other."""
 
 
 def passes(length_ns: int = 8 * MINUTE, period_ns: int = HOUR) -> list[tuple[int, int]]:
     return [(begin, begin + length_ns) for begin in range(0, 4 * HOUR, period_ns)]
-
-
-def mesh(contacts: dict[str, list[tuple[int, int]]]) -> World:
-    """Return a running world of one-letter nodes. Each key of `contacts` names two of them."""
-    names = tuple(sorted(set("".join(contacts))))
-    rows = [
-        (names.index(a), names.index(b), *window)
-        for (a, b), windows in contacts.items()
-        for window in windows
-    ]
-    kinds = ("satellite",) * len(names)
-    world = World(1, plan_from_contacts(kinds, rows, 3 * MILLISECOND, (0, 4 * HOUR), names))
-    for name in names:
-        world.add(name, name)
-    world.start()
-    world.run_for(20 * SECOND)
-    return world
 
 
 def submit(world: World, node: str, estimate_s: float, deadline_s: float = 10_000) -> JobId:

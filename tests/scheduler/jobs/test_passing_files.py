@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from test_coordinator import OUT, T0, A, B, C, CoordinatorHarness, D, J, messages
-from test_stages import CHAIN, finished, offers
 
 import protocols
 from meshd.core import BlobStored, Persist, StatementAccepted
@@ -33,6 +31,18 @@ from protocols.jobspec import StageSpec
 from protocols.receipt import SignedReceipt
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
+    OUT,
+    T0,
+    A,
+    B,
+    C,
+    CoordinatorHarness,
+    D,
+    J,
+    messages,
+)
+from tests.scheduler.jobs.staged_jobs import CHAIN, finished, offers
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 

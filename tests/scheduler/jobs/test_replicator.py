@@ -14,46 +14,15 @@ from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from protocols.jobspec import JobSpec, ShardSpec
-from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, JobId
+from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
 from sim.world import World
-
-NAMES = ("a", "b", "c", "d", "e")
-"""The nodes of the default ring."""
-
-
-def ring(
-    names: tuple[str, ...] = NAMES, seed: int = 1, delay_ns: Duration = 5 * MILLISECOND
-) -> World:
-    """Return a world whose nodes are cabled in a ring and have discovered each other."""
-    world = World(seed, start=1_000 * SECOND)
-    for name in names:
-        world.add(name)
-    world.start()
-    for here, there in zip(names, (*names[1:], names[0]), strict=True):
-        if len(names) > 1 and (len(names) > 2 or here < there):
-            world.connect(here, there, delay_ns)
-    world.run_for(10 * SECOND)
-    return world
+from tests.scheduler.jobs.ring_worlds import guardians, ring, status
 
 
 def submit(world: World, node: str, sink: str, **changes: object) -> JobId:
     shards = tuple(ShardSpec(command=(str(number),)) for number in range(4))
     options = {"shards": shards, "estimate_s": 5.0, "deadline_s": 300.0, **changes}
     return world.submit(node, JobSpec("name", "onnx", sink=world.host(sink).id, **options))  # type: ignore[arg-type]
-
-
-def status(world: World, job: JobId) -> JobStatus:
-    view = world.job(job)
-    assert view is not None
-    return view.row.status
-
-
-def guardians(world: World, job: JobId) -> list[str]:
-    (leader,) = [
-        h for h in world.hosts.values() if h.node and h.node.scheduler.coordinator.find(job)
-    ]
-    assert leader.node is not None
-    return [world.name_of(node) for node in leader.node.scheduler.replicator.members_of(job)]
 
 
 def test_a_job_ends_at_its_sink_though_the_daemon_that_accepted_it_is_lost_for_good() -> None:

@@ -9,7 +9,7 @@ from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.job import ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND
-from tests.scheduler.jobs.test_coordinator import (
+from tests.scheduler.jobs.coordinator_harness import (
     OTHER,
     OUT,
     T0,

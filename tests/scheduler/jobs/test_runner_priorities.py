@@ -39,7 +39,7 @@ from protocols.job import (
 from protocols.jobspec import Limits, RunOptions
 from protocols.types import HOUR, SECOND, Instant, NodeId
 from tests.core.trust.trust_policies import open_trust
-from tests.scheduler.jobs.test_shard_runner import (
+from tests.scheduler.jobs.runner_harness import (
     INPUT,
     LEADER,
     ME,

@@ -14,7 +14,7 @@ from protocols.job import Accept, CheckpointSaved, CheckpointStored, Offer, Resu
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import SECOND, Cid, JobId
 from sim.world import World
-from tests.scheduler.jobs.test_coordinator import (
+from tests.scheduler.jobs.coordinator_harness import (
     OUT,
     T0,
     A,
@@ -25,7 +25,7 @@ from tests.scheduler.jobs.test_coordinator import (
     messages,
     reports,
 )
-from tests.scheduler.jobs.test_replicator import ring, status
+from tests.scheduler.jobs.ring_worlds import ring, status
 
 FIRST = cid_of(b"one")
 """The first checkpoint that the shard saves."""

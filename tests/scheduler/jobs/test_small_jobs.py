@@ -16,7 +16,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, JobId, NodeId
 from sim.world import World
-from tests.scheduler.jobs.test_replicator import ring, status
+from tests.scheduler.jobs.ring_worlds import ring, status
 from tests.scheduler.replication.raft_cluster import RaftCluster
 
 

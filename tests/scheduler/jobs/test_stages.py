@@ -3,7 +3,25 @@
 from __future__ import annotations
 
 import pytest
-from test_coordinator import (
+
+from meshd.core import Effect, Persist
+from meshd.scheduler.jobs import coordinator as booking
+from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX
+from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.leases import FAILURES_MAX
+from meshd.scheduler.jobs.states import JobStatus, Phase
+from protocols.job import (
+    Accept,
+    Input,
+    LogOutput,
+    Release,
+    ResultReady,
+    ResultStored,
+    Yield,
+)
+from protocols.jobspec import ShardSpec
+from protocols.types import SECOND, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
     OTHER,
     OUT,
     A,
@@ -15,44 +33,13 @@ from test_coordinator import (
     messages,
     reports,
 )
-
-from meshd.core import Effect, Persist
-from meshd.scheduler.jobs import coordinator as booking
-from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX
-from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.leases import FAILURES_MAX
-from meshd.scheduler.jobs.states import JobStatus, Phase
-from protocols.job import (
-    Accept,
-    Finished,
-    Input,
-    LogOutput,
-    Offer,
-    Release,
-    ResultReady,
-    ResultStored,
-    Yield,
-)
-from protocols.jobspec import ShardSpec
-from protocols.types import SECOND, NodeId
+from tests.scheduler.jobs.staged_jobs import CHAIN, finished, offers
 from tests.stored_scenarios import violation_in
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""
-
-CHAIN = (ShardSpec(command=("one",)), ShardSpec(command=("two",), takes=(0,)))
-"""Two shards, of which the second takes the output of the first."""
-
-
-def offers(effects: list[Effect]) -> list[tuple[NodeId, Offer]]:
-    return [(node, message) for node, message in messages(effects) if isinstance(message, Offer)]
-
-
-def finished(shard: int, epoch: int = 1, output: str = OUT, code: str = "ok") -> Finished:
-    ok = code == "ok"
-    return Finished(J, shard, epoch, code, "", output if ok else None, 3, SECOND)
 
 
 def test_second_stage_waits_for_the_first_and_gets_its_output() -> None:

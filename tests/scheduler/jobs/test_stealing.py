@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from test_coordinator import B, C, CoordinatorHarness, J, messages, offers, reports
-from test_shard_runner import LEADER, make_runner, offer
-from test_shard_runner import messages as runner_messages
 
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
@@ -16,6 +13,17 @@ from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import Limits, PlacementSpec
 from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId
+from tests.scheduler.jobs.coordinator_harness import (
+    B,
+    C,
+    CoordinatorHarness,
+    J,
+    messages,
+    offers,
+    reports,
+)
+from tests.scheduler.jobs.runner_harness import LEADER, make_runner, offer
+from tests.scheduler.jobs.runner_harness import messages as runner_messages
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""

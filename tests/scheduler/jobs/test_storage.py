@@ -18,7 +18,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Cid, JobId
 from sim.world import World
-from tests.scheduler.jobs.test_replicator import ring, status
+from tests.scheduler.jobs.ring_worlds import ring, status
 
 INPUT = bytes(range(256)) * (PUSHED_BYTES_MAX // 128)
 """The input of the test job, which is too large to be pushed."""

@@ -8,18 +8,6 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from test_coordinator import (
-    OTHER,
-    OUT,
-    A,
-    B,
-    C,
-    CoordinatorHarness,
-    D,
-    J,
-    messages,
-    reports,
-)
 
 from meshd.core import Effect, Persist
 from meshd.host.workers.child.sketch import sketch_of
@@ -41,17 +29,21 @@ from protocols.jobspec import ShardSpec
 from protocols.sketch import Sketch
 from protocols.types import MINUTE, SECOND, Cid, NodeId
 from tests.bench.votes import Voters, tally
+from tests.scheduler.jobs.coordinator_harness import (
+    OTHER,
+    OUT,
+    A,
+    B,
+    C,
+    CoordinatorHarness,
+    D,
+    J,
+    messages,
+    reports,
+)
+from tests.scheduler.jobs.verified_jobs import T0, offers, place_all, submit_verified
 
 pytestmark = pytest.mark.usefixtures("no_probes")
-
-T0 = 1_000 * SECOND
-"""The time at which each test starts."""
-
-
-def offers(effects: list[Effect]) -> list[tuple[NodeId, int]]:
-    return [
-        (node, message.shard) for node, message in messages(effects) if isinstance(message, Offer)
-    ]
 
 
 def finish(
@@ -65,21 +57,6 @@ def finish(
     report = Finished(J, number, epoch, "ok", "", output, 3, SECOND, None, sketch)
     effects = harness.coordinator.on_message(node, report, T0)
     return [*effects, *place_all(harness)]
-
-
-def place_all(harness: CoordinatorHarness) -> list[Effect]:
-    """Run the coordinator's timers for a second, so that unanswered auctions place their shards."""
-    effects: list[Effect] = []
-    while (at := harness.coordinator.next_deadline()) is not None and at < T0 + SECOND:
-        effects += harness.coordinator.wake(at)
-    return effects
-
-
-def submit_verified(
-    harness: CoordinatorHarness, verify: str, **more: object
-) -> list[tuple[NodeId, int]]:
-    """Submit a job with `verify`, and return the (node, row) of each resulting offer."""
-    return offers([*harness.submit(verify=verify, **more), *place_all(harness)])
 
 
 def test_copies_go_to_other_nodes_and_the_agreed_output_is_the_result() -> None:

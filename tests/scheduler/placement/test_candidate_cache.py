@@ -14,7 +14,7 @@ from meshd.scheduler.placement.node_loads import FARTHER_MAX, NEAREST_MAX, LoadT
 from protocols.job import Bid
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
-from tests.scheduler.jobs.test_coordinator import NODES, T0, CoordinatorHarness
+from tests.scheduler.jobs.coordinator_harness import NODES, T0, CoordinatorHarness
 
 KIND = "command"
 """The kind of work that every node in these tests accepts."""

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
-import numpy as np
 import pytest
 
-from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobRow, ShardRow
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.broker import ResourceBroker
@@ -24,41 +21,18 @@ from meshd.scheduler.placement.request import (
     PlacementRequest,
     shards_at_once,
 )
-from protocols.features import NODE_FEATURES, V5
 from protocols.job import Probe, Source, Traffic
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
-from protocols.types import HOUR, MILLISECOND, SECOND, Cid, JobId, NodeId
+from protocols.types import HOUR, SECOND, Cid, JobId, NodeId
 from sim.engine.modelled_shards import task_command
-from sim.world import World, WorldOptions
-from tests.scheduler.jobs.test_jobs_across_passes import ended_s, fleet, steps
-from tests.scheduler.jobs.test_keep_going import ended
+from sim.world import World
+from tests.scheduler.jobs.failing_sweeps import ended
+from tests.scheduler.jobs.passing_fleets import ended_s, fleet, steps
+from tests.scheduler.placement.uplink_worlds import SECOND_STAGE, UPLINK_BYTES, mesh
 
 MB = 1_000_000
-UPLINK_BYTES = 200_000
-"""Number of bytes that the ground link carries in a second. A laser carries 1,000 times as many."""
 
 BLOB = Cid("blob")
-SECOND_STAGE = StageSpec("second", "command", estimate_s=5)
-
-
-def mesh(**slots: int) -> World:
-    """Return a world in which `ground` links to the first satellite, and all satellites link.
-
-    The node `old` lacks the features of release 0.5.0.
-    """
-    names = list(slots)
-    pairs = [(0, 1), *((a, b) for b in range(len(names)) for a in range(1, b))]
-    kinds = ["ground" if name == "ground" else "satellite" for name in names]
-    rows = [(a, b, 0, 2 * HOUR) for a, b in pairs]
-    plan = plan_from_contacts(kinds, rows, MILLISECOND, (0, 2 * HOUR), names)
-    rates = np.where(np.minimum(plan.a, plan.b) == 0, 1, 1_000) * 8.0 * UPLINK_BYTES
-    world = World(1, replace(plan, rate_bps=rates), physics=WorldOptions(roster="all"))
-    for name, count in slots.items():
-        world.features = tuple(each for each in NODE_FEATURES if name != "old" or each != V5)
-        world.add(name, name, WorkPolicy(count, ("command",)))
-    world.start()
-    world.run_for(5 * SECOND)
-    return world
 
 
 def broker_of(world: World) -> ResourceBroker:

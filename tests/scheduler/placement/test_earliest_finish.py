@@ -15,31 +15,13 @@ from meshd.scheduler.placement.candidates import Candidate, table_of, with_energ
 from meshd.scheduler.placement.earliest_finish import from_beacons
 from protocols.record import Power
 from protocols.types import NodeId
+from tests.scheduler.placement.placed_shards import place
 
 NAMES = [NodeId(letter) for letter in "ABCD"]
 """The node ids of the generated candidates."""
 
 ESTIMATE = 100
 """The run time of every shard at speed 1, in nanoseconds."""
-
-
-def place(
-    shards: Sequence[int],
-    estimate_ns: int,
-    candidates: Sequence[Candidate],
-    declined: dict[int, tuple[NodeId, ...]] | None = None,
-) -> list[tuple[int, NodeId]]:
-    """Place the shards and return (shard, node) pairs, omitting shards that no node takes."""
-    table = table_of(candidates)
-    places = from_beacons(table, len(shards))
-    placed = []
-    for shard in shards:
-        refused = (declined or {}).get(shard, ())
-        rows = [row for row, node in enumerate(table.nodes) if node in refused]
-        row = places.assign(estimate_ns, places.ends_ns(estimate_ns, rows))
-        if row is not None:
-            placed.append((shard, table.nodes[row]))
-    return placed
 
 
 candidate_lists = st.lists(

@@ -12,8 +12,8 @@ from meshd.scheduler.placement.node_loads import BID_AGE_MAX_NS, SUSPENDED_NS
 from protocols.job import Bid
 from protocols.record import Beacon
 from protocols.types import HOUR, MILLISECOND, SECOND, NodeId
-from tests.scheduler.jobs.test_coordinator import CoordinatorHarness
-from tests.scheduler.jobs.test_shard_runner import make_runner, offer
+from tests.scheduler.jobs.coordinator_harness import CoordinatorHarness
+from tests.scheduler.jobs.runner_harness import make_runner, offer
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""

@@ -14,8 +14,8 @@ from protocols.features import IMAGE, NODE_FEATURES, V4
 from protocols.jobspec import Image, JobSpec, PlacementSpec, PlatformImage, ShardSpec, StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId
 from sim.world import World, WorldOptions
-from tests.scheduler.jobs.test_jobs_across_passes import RATE_BYTES, steps
-from tests.scheduler.jobs.test_keep_going import ended
+from tests.scheduler.jobs.failing_sweeps import ended
+from tests.scheduler.jobs.passing_fleets import RATE_BYTES, steps
 
 AMD = "linux/amd64"
 ARM = "linux/arm64"

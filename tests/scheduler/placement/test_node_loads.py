@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from test_earliest_finish import place
 
 from meshd.core import Publish
 from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
@@ -13,6 +12,7 @@ from protocols.errors import ProtocolError
 from protocols.record import Beacon, Record, Statement, read
 from protocols.types import SECOND, NodeId
 from tests.core.trust.trust_policies import open_trust
+from tests.scheduler.placement.placed_shards import place
 
 T0 = 1_000 * SECOND
 """The time at which beacons are published."""

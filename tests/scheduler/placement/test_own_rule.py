@@ -7,38 +7,16 @@ import networkx as nx
 import pytest
 from typer.testing import CliRunner
 
-from meshd.base.intake.functions import UserFunction
 from meshd.orbits.contacts.link_policy import policy_for
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.placement.own_rule import check_placement
 from protocols.errors import InputError
-from protocols.types import MILLISECOND, SECOND
 from sim.benchmarks import layout
 from sim.cli import app
-from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, submit_job
+from tests.scheduler.placement.own_rule_jobs import rule, run_job
 
 FARTHEST = "def place(view, shard):\n    return view.nodes[-1]\n"
 EARLIEST = "def place(view, shard):\n    return min(view.nodes, key=lambda node: node.finish_ns)\n"
-
-
-def rule(source):
-    return UserFunction("mine.py", "place", source)
-
-
-def run_job(source, **job):
-    """Run a job from the first of four nodes in a line, and return the world and the job."""
-    world = World(1, None, WALKER_EPOCH, WorldOptions(placement=source and rule(source)))
-    for name in "abcd":
-        world.add(name, work=WorkPolicy(1))
-    world.start(*"abcd")
-    for a, b in ("ab", "bc", "cd"):
-        world.connect(a, b, MILLISECOND)
-    world.run_for(5 * SECOND)
-    name = submit_job(world, Submit(source="a", sink="a", **{"estimate_s": 2.0, **job}))
-    world.run_for(40 * SECOND)
-    return world, world.node("a").scheduler.find(name)
 
 
 def holders(world, job):

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS, best_members
 from protocols.types import HOUR, SECOND, NodeId
 from tests.scheduler.replication.raft_cluster import RaftCluster
-from tests.scheduler.replication.test_raft import finish_job, replicated_cluster
+from tests.scheduler.replication.raft_jobs import finish_job, replicated_cluster
 
 NODES = "abcdefghijklm"
 """The one-letter names of the nodes in the cluster."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from meshd.orbits.kernels import all_kernels
 from meshd.orbits.kernels.interpreter import INTERPRETED
 from meshd.queries.warm_up import compile_for_demo
-from tests.sim.drivers.test_simulated_demo import run_once
+from tests.sim.drivers.demo_runs import run_once
 
 def loaded():
     return {(name, str(each)) for name, k in all_kernels().items() for each in k.signatures}

@@ -12,7 +12,7 @@ from sim.report import run_report
 from sim.report.map_data import MapData
 from sim.report.run_folder import SavedRun
 from tests.sim.metrics.small_runs import THIN, flow
-from tests.sim.report.test_run_plots import draw, heights, near, read, simulate
+from tests.sim.report.plot_readings import draw, heights, near, read, simulate
 
 
 @pytest.fixture(scope="module")

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from html import unescape
 from math import nan
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
-from matplotlib.figure import Figure
 from msgspec.structs import replace
 
 from protocols.types import HOUR, MILLISECOND, SECOND
-from sim.experiment import open_scenario, prepare, run_experiment
 from sim.outcomes.outcome import (
     FlowPath,
     JobEvent,
@@ -29,13 +24,12 @@ from sim.outcomes.outcome import (
 )
 from sim.outcomes.result import summarize_run
 from sim.report import job_plots, run_report
-from sim.report.map_data import MapData, NodePosition, map_data_of
-from sim.report.plotting import Axes, Plot, save_plot
-from sim.report.run_folder import FinishedRun, SavedRun
-from sim.report.run_report import plot_named, report_of, run_plots
+from sim.report.map_data import MapData, NodePosition
+from sim.report.plotting import Axes, save_plot
+from sim.report.run_folder import SavedRun
+from sim.report.run_report import run_plots
 from sim.report.run_states import Outages
-
-HEAD = 'name = "t"\nquestion = "?"\nmethod = "."\nexpectation = "."\nmode = "full"\n'
+from tests.sim.report.plot_readings import draw, heights, line, near, read, simulate
 
 GAP = """
 members = ["a", "b", "c"]
@@ -98,17 +92,6 @@ timeline = [{ at = "1s", do = "swallow", nodes = "b" }]
 """One packet that its relay drops in silence, 100 ms after it was sent."""
 
 
-def simulate(text: str, folder: Path) -> SavedRun:
-    path = folder / "t.toml"
-    path.write_text(HEAD + text, encoding="utf-8")
-    document = open_scenario(str(path))
-    setting = prepare(document)
-    outcome = run_experiment(document, "heap", 1, setting=setting)
-    chart = map_data_of(setting, outcome.start)
-    run = FinishedRun(document, (), summarize_run(document.scenario, outcome, 1.0), outcome, chart)
-    return SavedRun(folder, run.record, outcome, chart, setting)
-
-
 @pytest.fixture(scope="module")
 def gap(tmp_path_factory: pytest.TempPathFactory) -> SavedRun:
     return simulate(GAP, tmp_path_factory.mktemp("gap"))
@@ -128,37 +111,14 @@ def made_up(finish: int = 10 * SECOND, **fields: Any) -> Outcome:
     return Outcome("heap", 1, 0, finish, ("a", "b"), **fields)
 
 
-def draw(outcome: Outcome, name: str, chart: MapData | None = None) -> tuple[Plot, Axes]:
-    plot = plot_named(run_plots(outcome, chart or MapData(0, (), ())), name)
-    axes = Figure().add_subplot()
-    plot.paint(axes)
-    return plot, axes
-
-
-def line(axes: Axes, label: str) -> Any:
-    (found,) = (each for each in axes.lines if each.get_label().startswith(label))
-    return found
-
-
 def points(axes: Axes, label: str) -> Any:
     return line(axes, label).get_xydata()
-
-
-def heights(axes: Axes, label: str, places: Sequence[float]) -> list[float]:
-    """Read a curve of steps at some places, as an eye would. Where it has a gap, that is NaN."""
-    x, y = line(axes, label).get_path().vertices.T
-    rights = np.searchsorted(x, places)
-    return [y[i] if 0 < i < len(x) and y[i - 1] == y[i] else nan for i in rights]
 
 
 def bars(axes: Axes, label: str) -> list[tuple[float, float, float]]:
     """Return the row, the left end and the right end of each bar with a label."""
     (found,) = (each for each in axes.containers if each.get_label().startswith(label))
     return [(b.get_y() + b.get_height() / 2, b.get_x(), b.get_x() + b.get_width()) for b in found]
-
-
-def near(expected: Any, within: float = 0.01) -> Any:
-    return pytest.approx(np.array(expected, dtype=float), abs=within, nan_ok=True)
 
 
 # --- packets --------------------------------------------------------------------------------------
@@ -476,14 +436,6 @@ def test_a_saved_figure_carries_its_note(load: SavedRun, tmp_path: Path):
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_report, "run_plots", lambda outcome, chart: [])
     monkeypatch.setattr(run_report, "_player", lambda run: "")
-
-
-def read(run: SavedRun) -> tuple[str, str, str]:
-    """Return the title of a run's report, the text above its question, and the text below."""
-    head, body = report_of(run).split("<body>")
-    text = " ".join(unescape(re.sub("<[^>]*>", " ", body)).split())
-    top, _, rest = text.partition("Question")
-    return re.findall("<title>(.*)</title>", head)[0], top, rest
 
 
 def rejudged(run: SavedRun, expect: dict[str, float], **changes: Any) -> SavedRun:

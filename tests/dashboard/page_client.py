@@ -1,0 +1,12 @@
+"""An HTTP client that is authorized at the dashboard's server."""
+
+from __future__ import annotations
+
+import httpx
+
+
+def client_of(address: str) -> httpx.Client:
+    base, _, token = address.partition("/#token=")
+    return httpx.Client(
+        base_url=base, headers={"authorization": f"Bearer {token}"}, timeout=90, trust_env=False
+    )

@@ -1,0 +1,26 @@
+"""Runs a simulated job under a user's placement rule."""
+
+from meshd.base.intake.functions import UserFunction
+from meshd.orbits.sky import WALKER_EPOCH
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from protocols.types import MILLISECOND, SECOND
+from sim.scenario.actions import Submit
+from sim.world import World, WorldOptions, submit_job
+
+
+def rule(source):
+    return UserFunction("mine.py", "place", source)
+
+
+def run_job(source, **job):
+    """Run a job from the first of four nodes in a line, and return the world and the job."""
+    world = World(1, None, WALKER_EPOCH, WorldOptions(placement=source and rule(source)))
+    for name in "abcd":
+        world.add(name, work=WorkPolicy(1))
+    world.start(*"abcd")
+    for a, b in ("ab", "bc", "cd"):
+        world.connect(a, b, MILLISECOND)
+    world.run_for(5 * SECOND)
+    name = submit_job(world, Submit(source="a", sink="a", **{"estimate_s": 2.0, **job}))
+    world.run_for(40 * SECOND)
+    return world, world.node("a").scheduler.find(name)
