@@ -110,7 +110,9 @@ class MixedMesh:
         run = subprocess.run(
             command, cwd=self.tree, capture_output=True, timeout=HUNG_S, check=False
         )
-        assert run.returncode == 0, run.stderr
+        if run.returncode:
+            # Tests match this message, to which pytest's `assert` would add the command's words.
+            raise AssertionError(run.stderr)
         return json.loads(run.stdout)
 
     def start(self, name: str, *flags: str, released: bool) -> None:
