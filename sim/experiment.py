@@ -211,7 +211,7 @@ async def _call_experiment(script: Script, runner: ScenarioRunner) -> None:
                 await experiment(mesh)
             else:
                 _call_with_world(experiment, runner)
-        except BaseException as raised:
+        except BaseException as raised:  # The user's script can raise anything.
             error = raised
             while isinstance(error, BaseExceptionGroup):  # from the script's own nursery
                 error = error.exceptions[0]

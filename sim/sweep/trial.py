@@ -204,7 +204,7 @@ def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
             run = partial(run_experiment, setting=topology, on_early_end=so_far.append)
             try:
                 result = TrialResult(run(document, trial.driver, trial.seed))
-            except Exception as error:
+            except Exception as error:  # Whatever ended the run, its outcome so far is kept.
                 if not so_far:
                     raise
                 failed = _failure(error)

@@ -54,7 +54,7 @@ def test_no_file_builds_its_own_path_to_outside_data() -> None:
 
 
 def test_the_manual_does_not_name_the_default_folder_of_outside_data() -> None:
-    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     assert [name_of(page) for page in pages if outside_data.DEFAULT in text_of(page)] == []
 
 
