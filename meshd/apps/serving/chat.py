@@ -166,6 +166,8 @@ class _Tokenizer:
         self.stop_tokens: tuple[int, ...] = ()
         self.stop_texts: tuple[str, ...] = ()
         self.defaults = SamplingDefaults()
+        self.vocabulary_size = 0
+        """The number of tokens that the model knows, or 0 if the worker has not reported it."""
 
     async def run(self, client: ModelClient, cid: Cid) -> None:
         """Fetch the vocabulary blob, start the worker, and keep it running until the
@@ -183,6 +185,7 @@ class _Tokenizer:
                     self.stop_tokens = ends.tokens
                     self.stop_texts = ends.texts
                     self.defaults = ends.defaults or self.defaults
+                    self.vocabulary_size = ends.vocabulary_size
                     self.opened.set()
                     await client.ended.wait()
         except MeshError as error:
@@ -365,6 +368,10 @@ class _Answer:
             self._warnings = encoded.texts
         if not prompt:
             raise InputError("bad-request", "the prompt is empty")
+        if 0 < (size := self._tokenizer.vocabulary_size) <= max(prompt):
+            message = f"the prompt has the token {max(prompt)}, but {client.name} knows only the "
+            message += f"tokens 0 to {size - 1}; use this model's own tokenizer"
+            raise InputError("bad-request", message)
         if len(prompt) >= (context := client.spec.context):
             message = f"the prompt has {len(prompt):,} tokens, but {client.name} is served "
             message += f"with a context of {context:,} for prompt and answer together"

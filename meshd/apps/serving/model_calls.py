@@ -192,6 +192,8 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stop strings of a newly loaded vocabulary, or the warnings about an encoded chat."""
     defaults: SamplingDefaults | None = None
     """The sampling defaults of a newly loaded vocabulary."""
+    vocabulary_size: int = 0
+    """The number of tokens in a newly loaded vocabulary of a chat model."""
     rows: bytes = b""
     """KV cache rows for a standby replica, one per token."""
     row_count: int = 0
@@ -216,3 +218,5 @@ class Vocabulary(msgspec.Struct, frozen=True):
     start_tokens: tuple[int, ...] = ()
     """The tokens that precede a plain prompt: the BOS token, if the model uses one."""
     defaults: SamplingDefaults = SamplingDefaults()
+    size: int = 0
+    """The number of tokens that the model has embeddings for, or 0 if that is not known."""

@@ -158,3 +158,15 @@ async def test_openais_package_uses_the_whole_protocol(
         for new in ({"response_format": {"type": "json_object"}}, {"extra_body": {"top_k": 2}}):
             with pytest.raises(openai.BadRequestError, match="at a, b; upgrade there"):
                 await in_thread(partial(said, client, temperature=1, **new))
+
+
+async def test_a_prompt_token_that_the_model_lacks_is_refused_by_name(tmp_path: Path) -> None:
+    folder = write_byte_decoder(tmp_path / "tiny")
+    last = END + 3
+    async with star(tmp_path, "a") as (_, station):
+        await serve(station, package_decoder(folder, tmp_path, stages=1, bits=32), "tiny")
+        client = await client_of(station)
+        complete = partial(client.completions.create, model="tiny", max_tokens=1)
+        assert (await in_thread(partial(complete, prompt=[last]))).usage.prompt_tokens == 1
+        with pytest.raises(openai.BadRequestError, match=f"token {last + 1}, .* 0 to {last};"):
+            await in_thread(partial(complete, prompt=[97, last + 1]))

@@ -139,6 +139,7 @@ def read_vocabulary(folder: Path, size: int | None = None) -> tuple[Vocabulary, 
         is_base=not templates,
         start_tokens=start_tokens,
         defaults=generation.defaults(),
+        size=size or 0,
     )
     prompt = ChatText(vocabulary).encode([{"role": "user", "content": "Hello"}]).tokens
     if size and prompt and max(prompt) >= size:

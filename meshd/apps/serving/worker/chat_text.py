@@ -59,10 +59,13 @@ class ChatText:
             raise MeshError("bad-model", f"the model's vocabulary is damaged: {error}") from None
 
     def endings(self) -> Reply:
-        """Return a reply with what ends the model's response, and with its sampling defaults."""
+        """Return a reply with the model's stop conditions, sampling defaults and token count."""
         vocabulary = self.vocabulary
         return Reply(
-            tokens=vocabulary.stop_tokens, texts=vocabulary.stop_texts, defaults=vocabulary.defaults
+            tokens=vocabulary.stop_tokens,
+            texts=vocabulary.stop_texts,
+            defaults=vocabulary.defaults,
+            vocabulary_size=vocabulary.size or 1 + max(self._tokenizer.get_vocab().values()),
         )
 
     def encode(
