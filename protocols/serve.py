@@ -170,7 +170,7 @@ class Locate(LastFieldOptional, frozen=True, array_like=True, tag="locate"):
     name: ModelName
     usage: Usage
     is_probe: bool | None = None
-    """Whether the sender is another controller, which wants one reply and no replica."""
+    """Whether the sender is no client, and so wants one reply and no replica."""
 
 
 class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
@@ -188,7 +188,21 @@ class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
     """Mission time of the planned handover to the successor, or None if none is planned."""
 
 
-class Directory(msgspec.Struct, frozen=True, array_like=True, tag="directory"):
+class ModelSummary(msgspec.Struct, frozen=True, array_like=True):
+    """The state of a served model as its controller sees it, for listings on other nodes."""
+
+    status: Literal["ready", "loading", "failed"]
+    over: Annotated[tuple[Text, ...], Meta(max_length=ASSIGNMENTS_MAX)]
+    """The names of the places over which the model is served."""
+    serving: Annotated[tuple[Node_, ...], Meta(max_length=ASSIGNMENTS_MAX)]
+    """The nodes that are assigned to serve now, in the order of their stages."""
+    clients: Count
+    """Number of daemons that use the model."""
+    handovers: Count
+    """Number of handovers since the controller started."""
+
+
+class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"):
     """The controller's list of the replicas of a model that are ready to serve a client."""
 
     name: ModelName
@@ -199,6 +213,8 @@ class Directory(msgspec.Struct, frozen=True, array_like=True, tag="directory"):
     """The (node, stage) pair of every ready replica, including those without an assignment."""
     message: Text = ""
     """A human-readable reason why the model cannot serve requests, or "" if it can."""
+    summary: ModelSummary | None = None
+    """The model's state, which only the answer to a probe has."""
 
 
 # --- controller and standbys ----------------------------------------------------------------------

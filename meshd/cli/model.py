@@ -18,6 +18,7 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
+from protocols.errors import InputError
 
 HANDOVERS_SHOWN = 10
 """Number of most recent handovers that `meshd model show` lists."""
@@ -40,7 +41,11 @@ def ls(home: Home = None, json: Json = False) -> None:
 
     Example: meshd model ls
     """
-    models = Client(home).get("/v1/served")
+    client = Client(home)
+    try:
+        models = client.get("/v1/served", {"ask": "true"})
+    except InputError:  # A daemon of release 0.4.0 or earlier refuses the parameter.
+        models = client.get("/v1/served")
     if json:
         return print_json(models)
     print_table(
@@ -50,6 +55,11 @@ def ls(home: Home = None, json: Json = False) -> None:
     )
     for model in models:
         _warn_of_conflict(model)
+        if model["status"] == "elsewhere" and not model.get("report"):
+            print_warning(
+                f"{model['name']}: its controller gave no report, because it is out of reach or "
+                f"runs an earlier release; run this command at {model['keeper']}"
+            )
 
 
 def _warn_of_conflict(model: dict[str, Any]) -> None:
@@ -58,9 +68,13 @@ def _warn_of_conflict(model: dict[str, Any]) -> None:
 
 
 def _state(model: dict[str, Any]) -> tuple[object, ...]:
-    """Return the status columns of `meshd model ls`, empty if another daemon controls the model."""
+    """Return the status columns of `meshd model ls`, as far as the model's controller gave them."""
+    if report := model.get("report"):
+        places = ", ".join(report["over"]) or None
+        counts = report["client_count"], report["hand_over_count"]
+        return report["status"], places, ", ".join(report["serving"]) or None, *counts
     if model["status"] == "elsewhere":
-        return (None,) * 5
+        return "unknown", None, None, None, None
     nodes = ", ".join(row["node_name"] for row in model["replicas"] if row["role"] == "serving")
     counts = len(model["clients"]), model["hand_over_count"]
     return model["status"], ", ".join(model["over"]) or None, nodes or None, *counts

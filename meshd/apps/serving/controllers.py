@@ -23,6 +23,7 @@ from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_models
 from meshd.apps.serving.name_conflicts import NameConflicts
 from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, ServedModel, ServeRequest
+from meshd.apps.serving.summaries import summarize
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
@@ -319,7 +320,8 @@ class ModelControllers:
         groups = (group for group in self.groups.by_model.values() if not group.term.is_stopped)
         controller = self.kept.get(locate.name)
         if controller is not None and locate.is_probe:
-            self._send([(node, controller.directory_for(node))])
+            summary = summarize(describe_controller(self._context, controller))
+            self._send([(node, replace(controller.directory_for(node), summary=summary))])
         elif controller is not None and self._group_of(controller).is_current:
             self._send(controller.on_locate(node, locate.usage, self._context.clock.now()))
         elif not locate.is_probe and all(g.deployment.spec.name != locate.name for g in groups):

@@ -19,12 +19,13 @@ from meshd.apps.serving.model_names import (
     find_model,
     published_models,
 )
-from meshd.apps.serving.schema import FramesRequest, ServedModel, ServeRequest
+from meshd.apps.serving.schema import FramesRequest, ListModelsRequest, ServedModel, ServeRequest
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import ServiceDetail
 from meshd.daemon.applications.loader import Application
+from meshd.daemon.tasks import task_group
 from protocols.errors import MeshError, NotFound
 from protocols.types import SECOND, NodeId
 
@@ -83,8 +84,22 @@ class ModelsApi(Application):
         return _as_service(await self.stop_serving(name)) if is_here else None
 
     def served(self) -> list[ServedModel]:
-        """List all models served in the mesh, sorted by name."""
+        """Describe all served models from what this daemon knows, without asking other nodes."""
         return [self._describe(model) for model in published_models(self._context)]
+
+    async def list_models(self, request: ListModelsRequest) -> list[ServedModel]:
+        """List all models served in the mesh, sorted by name."""
+        published = published_models(self._context)
+        models = [self._describe(model) for model in published]
+
+        async def add_report(model: PublishedModel, description: ServedModel) -> None:
+            description.report = await self.serving.summaries.ask(model)
+
+        async with task_group() as tasks:
+            for model, description in zip(published, models, strict=True):
+                if request.ask and description.status == "elsewhere":
+                    tasks.start_soon(add_report, model, description)
+        return models
 
     def served_model(self, model: str) -> ServedModel:
         """Describe one served model. Only its controller reports replicas and clients.
@@ -247,7 +262,9 @@ APPLICATIONS = {"models": ModelsApi, "endpoint": EndpointApi}
 """The handlers that the daemon creates, by the name under which its API object has them."""
 
 OPERATIONS = (
-    Operation("GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.served),
+    Operation(
+        "GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.list_models
+    ),
     Operation(
         "POST",
         "/v1/served",

@@ -157,6 +157,28 @@ class HandOverRow(msgspec.Struct):
     """`begun` for the first assignment, `left` for a planned handover, `lost` for a failover."""
 
 
+class ControllerReport(msgspec.Struct):
+    """The state of a served model, as its controller on another node has just reported it."""
+
+    status: Literal["ready", "loading", "failed"]
+    """The status that the controller shows for the model."""
+    over: list[str]
+    """The places that the model is served over."""
+    serving: list[str]
+    """Names of the nodes whose replicas have the role `serving`, sorted by stage."""
+    client_count: int
+    """Number of daemons that currently use the model."""
+    hand_over_count: int
+    """Total number of handovers since the controller started."""
+
+
+class ListModelsRequest(Request, frozen=True):
+    """Options for the list of served models."""
+
+    ask: bool = False
+    """Whether to ask the controllers on other nodes for a `report`, which takes at most 2 s."""
+
+
 class ServedModel(msgspec.Struct):
     """The status of a served model. Only the daemon that controls the model knows the details;
     other daemons report its name, kind and controller.
@@ -196,6 +218,10 @@ class ServedModel(msgspec.Struct):
     """Total number of handovers since the controller started."""
     hand_overs: list[HandOverRow] = []
     """The latest 256 changes of serving node, oldest first."""
+    report: ControllerReport | None = None
+    """With `ask`, the answer of the controller if the status is `elsewhere`. It is null if that
+    node did not answer in time, or runs release 0.4.0 or earlier.
+    """
 
 
 class FramesRequest(Request, frozen=True):

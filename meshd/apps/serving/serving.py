@@ -13,6 +13,7 @@ from meshd.apps.serving.logic.tombstones import Tombstone
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_workers import FOLDER
 from meshd.apps.serving.replicas import ReplicaHost
+from meshd.apps.serving.summaries import Summaries
 from meshd.daemon.applications.streams import MeshStreams
 from meshd.daemon.context import DaemonContext
 from protocols import serve
@@ -34,6 +35,7 @@ class Serving:
         self.host = ReplicaHost(context, messenger, nursery)
         self.gateway = Gateway(context, messenger, nursery, self.controllers.groups.tombstones)
         self.chats = Chats(self.gateway)
+        self.summaries = Summaries(context, messenger)
         self.controllers.groups.on_ended = self._on_ended
         messenger.on_message = self._on_message
         messenger.on_heard = self.gateway.on_heard
@@ -58,6 +60,7 @@ class Serving:
         if directory.spec is not None:
             self.controllers.has_ended(directory.spec.id, node)
         self.gateway.on_directory(node, directory)
+        self.summaries.on_directory(node, directory)
 
     def _on_message(self, node: NodeId, message: serve.ServeMessage) -> None:
         match message:

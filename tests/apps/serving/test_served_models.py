@@ -16,9 +16,9 @@ import trio
 from msgspec.structs import replace
 from tiny_decoders import WORDS, reference_logits, write_decoder
 
-from meshd.apps.serving import controllers, replicas
+from meshd.apps.serving import controllers, replicas, summaries
 from meshd.apps.serving.models.package import package_decoder, package_onnx
-from meshd.apps.serving.schema import EndpointRequest, ServeRequest
+from meshd.apps.serving.schema import EndpointRequest, ListModelsRequest, ServeRequest
 from meshd.client import AsyncMesh, Mesh
 from meshd.examples import DIGITS
 from meshd.host.workers.child.onnx import load_session
@@ -33,6 +33,7 @@ from tests.apps.serving.serving_daemons import (
     star,
     status_of,
 )
+from tests.cli.conftest import meshd
 from tests.daemon.conftest import until
 
 pytestmark = pytest.mark.long
@@ -71,6 +72,26 @@ async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path:
         assert again.outputs["label"][0] == wanted[0]
         await station.api.services.stop("digits")
         await until(lambda: not any((group.fleet.home("b") / "residents").iterdir()))
+
+
+async def test_a_listing_has_the_state_of_a_model_that_is_controlled_elsewhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with star(tmp_path, "a") as (group, station):
+        await serve(station, package_onnx(DIGITS / "digits.onnx"), "digits", on=["a"])
+        other = group.fleet.daemons["a"]
+        await until(lambda: bool(other.api.models.served()))
+        there = await in_thread(lambda: meshd("model", "ls", home=station.home))
+        here = await in_thread(lambda: meshd("model", "ls", home=other.home))
+        assert here.out.split()[-8:-1] == ["digits", "onnx", "station", "ready", "-", "a", "0"]
+        assert (here.out, here.err) == (there.out, "")
+        (unasked,) = await other.api.models.list_models(ListModelsRequest())
+        assert (unasked.status, unasked.report) == ("elsewhere", None)
+
+        monkeypatch.setattr(summaries, "ANSWER_S", 0.05)
+        monkeypatch.setattr(station.api.models.serving.controllers, "on_locate", lambda *_: None)
+        silent = await in_thread(lambda: meshd("model", "ls", home=other.home))
+        assert "unknown" in silent.out and "run this command at station" in silent.err
 
 
 async def test_a_client_is_told_of_its_quota_and_of_bad_frames(tmp_path: Path) -> None:
