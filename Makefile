@@ -11,6 +11,8 @@ PREFIX ?= ~/.local
 PYTHON ?=
 VENV ?= .venv
 BIN := $(VENV)/bin
+# These files record that VENV has what users need, and that it also has the developers' tools.
+RUNNABLE := $(VENV)/.runnable
 READY := $(VENV)/.ready
 # Three workers suit two cores: a third of the time of tests is waiting for daemons.
 PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
@@ -22,13 +24,18 @@ JS := tests/interop/node_modules/.package-lock.json
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
-setup: $(READY) ## Create .venv with everything that requirements.lock pins
+setup: $(READY) ## Install meshd and the developers' tools into .venv, and compile the kernels
 	$(BIN)/python -m meshd.host.adapters.compiler --lattice
 
+$(RUNNABLE): install.lock pyproject.toml
+	rm -f $(RUNNABLE) $(READY)
+	$(INSTALLER) editable "$(VENV)" install.lock
+	touch $(RUNNABLE)
+
 $(READY): requirements.lock pyproject.toml
-	rm -f $@
-	$(INSTALLER) develop "$(VENV)"
-	touch $@
+	rm -f $(RUNNABLE) $(READY)
+	$(INSTALLER) editable "$(VENV)" requirements.lock
+	touch $(RUNNABLE) $(READY)
 
 install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment of their own
 	$(INSTALLER) install "$(PREFIX)"
@@ -36,7 +43,7 @@ install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment 
 uninstall: ## Remove what make install put into PREFIX; the daemons' homes are kept
 	$(INSTALLER) uninstall "$(PREFIX)"
 
-run: $(READY) ## Run the demo: a constellation of daemons and a job that loses a satellite (ARGS=--open)
+run: $(RUNNABLE) ## Run the demo: a constellation of daemons and a job that loses a satellite (ARGS=--open)
 	$(BIN)/meshd demo $(ARGS)
 
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)

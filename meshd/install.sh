@@ -2,14 +2,15 @@
 # Creates and removes the Python environments of meshd. The Makefile runs it from the root of a
 # checkout, and it works in any POSIX shell.
 #
-#   install.sh develop VENV       an editable installation with the developers' tools
-#   install.sh install PREFIX     meshd and meshsim in PREFIX/bin, in an environment of their own
-#   install.sh uninstall PREFIX   removes what `install` created
+#   install.sh editable VENV LOCK  adds this checkout, and the packages that LOCK pins, to VENV
+#   install.sh install PREFIX      meshd and meshsim in PREFIX/bin, in an environment of their own
+#   install.sh uninstall PREFIX    removes what `install` created
 #
 # The variable PYTHON selects the interpreter. By default the first suitable one on PATH is used.
 set -e
 
 export UV_SYSTEM_CERTS=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+export UV_BUILD_CONSTRAINT=requirements.lock # pins the build backend, which install.lock lacks
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 trap 'exit 130' INT TERM
@@ -90,10 +91,10 @@ is_same_file() {
   [ "$1" -ef "$2" ]
 }
 
-develop() {
+editable() {
   env=$1
-  make_environment requirements.lock
-  add --no-build-isolation -e .
+  make_environment "$2"
+  add -e .
 }
 
 install() {
@@ -124,8 +125,8 @@ uninstall() {
 }
 
 case $1 in
-develop) develop "$2" ;;
+editable) editable "$2" "$3" ;;
 install) install "$2" ;;
 uninstall) uninstall "$2" ;;
-*) fail 'usage: install.sh develop VENV | install PREFIX | uninstall PREFIX' ;;
+*) fail 'usage: install.sh editable VENV LOCK | install PREFIX | uninstall PREFIX' ;;
 esac
