@@ -1,4 +1,4 @@
-"""Both installations of the manual, without a compiler, up to a finished job.
+"""The installations of the manual, without a compiler, up to a finished job.
 
 They ask the package index. The sources are a copy, which is gone before the commands run.
 """
@@ -20,6 +20,7 @@ from meshd.examples import DIGITS
 from meshd.orbits.kernels.cache import cache_folder
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT
+from tests.install.lower_bounds import SMOKE_TESTS, lower_bounds
 
 
 @pytest.fixture
@@ -31,7 +32,8 @@ def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.setenv(compiler, "/bin/false")
     monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path.parent / "uv"))  # no wheel built earlier
     monkeypatch.setenv("PIP_NO_CACHE_DIR", "1")
-    monkeypatch.delenv("MAKEFLAGS", raising=False)
+    for variable in ("MAKEFLAGS", "VENV"):
+        monkeypatch.delenv(variable, raising=False)
     ignored = shutil.ignore_patterns(".*", "__pycache__", "tests", "build", "runs")
     return shutil.copytree(ROOT, tmp_path / "sources", ignore=ignored)
 
@@ -95,9 +97,88 @@ def test_the_line_for_uv_runs_a_job(
 
 @pytest.mark.extended
 @pytest.mark.long
+@pytest.mark.parametrize("origin", ["wheel", "git"])
+def test_a_wheel_and_a_git_url_run_the_demo_without_the_checkout(
+    origin: str, sources: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("UV_SYSTEM_CERTS", "1")
+    uv = (sys.executable, "-m", "uv")
+    if origin == "wheel":
+        run(*uv, "build", "--wheel", "--out-dir", tmp_path, cwd=sources)
+        (package,) = map(str, tmp_path.glob("*.whl"))
+    else:
+        git = ("git", "-c", "user.name=test", "-c", "user.email=", "-c", "commit.gpgsign=false")
+        for words in ("init", "add --all", "commit --message sources"):
+            run(*git, *words.split(), cwd=sources)
+        package = f"git+{sources.as_uri()}"
+    shutil.copy(sources / "install.lock", tmp_path)
+    run(*uv, "venv", "--python", sys.executable, "own", cwd=tmp_path)
+    install = ("pip", "install", "--python", "own/bin/python", "--overrides", "install.lock")
+    run(*uv, *install, package, cwd=tmp_path)
+    shutil.rmtree(sources)
+    commands = tmp_path / "own/bin"
+    job = json.loads(run(commands / "meshd", "demo", "--json", cwd=tmp_path))["job"]
+    assert job["completed"] == job["shards"] and job["matches_local"]
+    run(commands / "meshsim", "run", "quickstart", cwd=tmp_path)
+    assert list(tmp_path.glob("runs/**/*.html"))
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_make_run_installs_for_users_and_make_setup_adds_the_tools(sources: Path) -> None:
+    pytest_command = sources / ".venv/bin/pytest"
+    assert "Usage: meshd demo" in run("make", "run", "ARGS=--help", cwd=sources)
+    assert not pytest_command.exists()
+    (sources / ".venv/own-file").touch()
+    run("make", "setup", cwd=sources)
+    assert pytest_command.exists() and (sources / ".venv/own-file").exists()
+    assert "Installing" not in run("make", "run", "ARGS=--help", cwd=sources)
+
+
+@pytest.mark.parametrize(
+    ("targets", "locks"),
+    [
+        ("run run check run check", ["install.lock", "requirements.lock"]),
+        ("check run check", ["requirements.lock"]),
+    ],
+)
+def test_make_installs_each_lock_once_in_either_order(
+    targets: str, locks: list[str], tmp_path: Path
+) -> None:
+    """The installer and the programs of the environment are stand-ins."""
+    for name in ("Makefile", "pyproject.toml", "install.lock", "requirements.lock"):
+        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / ".venv").mkdir()
+    stand_ins = ("INSTALLER=echo", "BIN=true ", "VENV=.venv")
+    printed = "".join(run("make", each, *stand_ins, cwd=tmp_path) for each in targets.split())
+    assert [word for word in printed.split() if word.endswith(".lock")] == locks
+
+
+def client_line() -> str:
+    """Return the command that installs the client's dependencies, with their lower bounds."""
+    bounds = lower_bounds()
+    names = ("anyio", "cloudpickle", "msgspec", "uv")
+    return shlex.join(["pip", "install", *(f"{name}>={bounds[name]}" for name in names)])
+
+
+def test_the_manual_gives_the_lower_bounds_for_the_client() -> None:
+    assert client_line() in [step.typed for block in BLOCKS for step in block.steps]
+
+
+def test_every_dependency_has_a_lower_bound_and_a_smoke_test() -> None:
+    bounds = lower_bounds()
+    assert [name for name, bound in bounds.items() if bound is None] == []
+    assert sorted(" ".join(SMOKE_TESTS.values()).split()) == sorted(bounds)
+    for test in SMOKE_TESTS:
+        file, _, function = test.partition("::")
+        assert f"def {function}" in (ROOT / file).read_text(encoding="utf-8")
+
+
+@pytest.mark.extended
+@pytest.mark.long
 def test_client_installs_alone_as_the_manual_says(sources: Path, tmp_path: Path) -> None:
     blocks = [[step.typed for step in block.steps] for block in BLOCKS]
-    (lines,) = [typed for typed in blocks if "pip install msgspec cloudpickle uv" in typed]
+    (lines,) = [typed for typed in blocks if client_line() in typed]
     python = tmp_path / "own/bin/python"
     run(sys.executable, "-m", "venv", tmp_path / "own", cwd=tmp_path)
     for line in lines:

@@ -1,4 +1,4 @@
-"""Run what CI leaves out: extended tests, all bundled experiments and more random scenarios.
+"""Run what CI leaves out: extended tests, the oldest dependencies, experiments and more seeds.
 
 A step that has passed is skipped until the product's code or its dependencies change, so the same
 command resumes a run after Ctrl-C or after a test was corrected.
@@ -44,7 +44,8 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
 def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
-    steps = [*_extended_tests(), *_random_scenarios(), *_experiments(renews)]
+    lower_bounds = Step("lower-bounds", (sys.executable, "-m", "tests.install.lower_bounds"))
+    steps = [*_extended_tests(), lower_bounds, *_random_scenarios(), *_experiments(renews)]
     return sorted(steps, key=lambda step: (step.alone, step.name not in LONGEST))
 
 
