@@ -31,6 +31,9 @@ settings.load_profile("meshd")
 # Some tests import onnxruntime themselves, to compare its results with those of the mesh.
 disable_telemetry()
 
+# The quickstart exports this variable, and no test may reach the daemon that it names.
+os.environ.pop("MESHD_HOME", None)
+
 # What a command prints must not depend on the speed of the machine.
 os.environ[NO_PROGRESS_VARIABLE] = "1"
 

@@ -1,7 +1,8 @@
 """The fenced blocks of the manual, and the commands in them.
 
 A block of commands is run by `test_walk.py`, unless `<!-- not run: REASON -->` stands above it. A
-block below `<!-- file: PATH -->` is a file that the reader saves.
+block below `<!-- file: PATH -->` is a file that the reader saves. A command whose shown output says
+"Ctrl-C ends it" keeps running, as in another terminal, until a block begins with `^C`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+OUTER_PAGES = ("README.md", "CONTRIBUTING.md", ".github/SECURITY.md")
+"""The pages outside `docs`. They are named, because a reader may keep notes in the checkout."""
+PAGES = sorted([*(ROOT / name for name in OUTER_PAGES), *(ROOT / "docs").rglob("*.md")])
 REASONS = (
     "installs",
     "starts the tests",

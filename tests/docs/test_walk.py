@@ -39,9 +39,12 @@ MARKS = {
 """The pages that take about a minute. Real daemons fall behind unless they run alone."""
 ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(
-    r"cat |python (?!-m meshd.examples.diloco)|meshd (route|links|region show) .*--(at|from) 20"
+    r"cat |python (?!-m meshd.examples.diloco|/tmp/mesh/primes.py)"
+    r"|meshd (route|links|region show) .*--(at|from) 20"
 )
-"""Commands that print the same each time. The training example prints its timings."""
+"""Commands that print the same each time. The two exceptions print timings and satellites."""
+KEEPS_RUNNING = "Ctrl-C ends it"
+"""What a command prints when it is ready for the commands of another terminal."""
 INHERITED = ("PYTHONPATH", "NUMBA_CACHE_DIR")
 """The only variables of the tests that the reader gets. They select the source and the cache."""
 
@@ -76,15 +79,27 @@ def test_a_wrong_page_is_noticed(console: str, fault: str, tmp_path: Path) -> No
     assert fault in noticed
 
 
+def test_a_command_in_another_terminal_runs_until_ctrl_c(tmp_path: Path) -> None:
+    server = (
+        "import os, signal; signal.signal(signal.SIGINT, lambda *_: os._exit(3)); "
+        f"open('ready', 'w'); print('{KEEPS_RUNNING}', flush=True); signal.pause()"
+    )
+    first = f'```console\n$ python3 -c "{server}"\n{KEEPS_RUNNING}\n$ rm ready\n```\n'
+    (noticed,) = faults_of(blocks_in("", f"{first}```console\n^C\n$ true\n```\n"), tmp_path)
+    assert ": exit code 3: " in noticed
+
+
 def faults_of(blocks: list[Block], folder: Path) -> list[str]:
     """Follow the blocks in a folder; what went otherwise than they say."""
     script, steps = [], []
     for block in blocks:
         if block.file:
             script.append(f"printf %s {shlex.quote(block.text)} >{block.file}")
+        if block.text.startswith("^C"):
+            script.append('kill -INT $other; wait $other; echo $? >"$other_code"')
         for step in () if block.not_run else block.steps:
             out = folder / str(len(steps))
-            script.append(f"{{ {step.typed}\n}} >{out}.out 2>&1; echo $? >{out}.code")
+            script.append(shell_line(step, out))
             steps.append((step, out))
     text = re.sub(r"/tmp/mesh\b", str(folder / "mesh"), "\n".join(script))
     try:
@@ -97,6 +112,16 @@ def faults_of(blocks: list[Block], folder: Path) -> list[str]:
         if fault := fault_of(step, int(out.with_suffix(".code").read_text()), printed):
             faults.append(f"{step.typed}: {fault}: {printed}")
     return faults
+
+
+def shell_line(step: Step, out: Path) -> str:
+    """Return the shell code that runs a step, and saves its output and exit code beside `out`."""
+    if KEEPS_RUNNING not in step.shown:
+        return f"{{ {step.typed}\n}} >{out}.out 2>&1; echo $? >{out}.code"
+    return (
+        f"{step.typed} >{out}.out 2>&1 & other=$!; other_code={out}.code\n"
+        f"while kill -0 $other && ! grep -qs '{KEEPS_RUNNING}' {out}.out; do sleep 0.2; done"
+    )
 
 
 def fault_of(step: Step, code: int, printed: str) -> str | None:

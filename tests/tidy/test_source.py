@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 import tomllib
 from collections import Counter
 from pathlib import Path
@@ -21,8 +23,9 @@ PURE = tuple(
     for module in contract["source_modules"]
 )
 TOP_LEVEL = {
-    *(".ci", ".gitignore", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md", "docs"),
-    *("install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock", "sim", "tests"),
+    *(".ci", ".github", ".gitignore", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md"),
+    *("docs", "install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock"),
+    *("sim", "tests"),
 }
 
 
@@ -50,15 +53,30 @@ def test_the_simulator_reads_public_views_of_nodes() -> None:
 
 
 def test_top_level_is_known() -> None:
-    ignored = {line.strip("/") for line in (ROOT / ".gitignore").read_text().split()}
-    here = {path.name for path in ROOT.iterdir()}
-    assert sorted(here - ignored - TOP_LEVEL - {".git"}) == []
+    """Only tracked files count, because the manual's readers save scripts in the checkout."""
+    if not (ROOT / ".git").exists():
+        pytest.skip("this is not a git checkout")
+    tracked = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True)
+    assert {name.partition("/")[0] for name in tracked.split("\0") if name} == TOP_LEVEL
+
+
+def test_ruff_checks_the_project_but_not_the_scripts_of_a_reader(tmp_path: Path) -> None:
+    ours = ["README.md", "docs/conf.py", "docs/guide/a.md", "tests/a/b.py"]
+    ours += [f"{package}/a.py" for package in PACKAGES]
+    for name in (*ours, "squares.py", "notes.md", "study/plot.py"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text("```python\nx=1\n```\n" if name.endswith(".md") else "x=1\n")
+    (tmp_path / "pyproject.toml").write_bytes((ROOT / "pyproject.toml").read_bytes())
+    subprocess.run([sys.executable, "-m", "ruff", "format", "-q", "."], cwd=tmp_path, check=True)
+    files = [*tmp_path.rglob("*.py"), *tmp_path.rglob("*.md")]
+    formatted = {str(file.relative_to(tmp_path)) for file in files if "x = 1" in file.read_text()}
+    assert formatted == set(ours)
 
 
 def test_documents_name_no_machine() -> None:
     documents = [
-        *ROOT.glob("*.md"),
-        *(p for x in (*PACKAGES, "docs") for p in (ROOT / x).rglob("*.md")),
+        *(ROOT / name for name in TOP_LEVEL if name.endswith(".md")),
+        *(p for x in (*PACKAGES, "docs", ".github") for p in (ROOT / x).rglob("*.md")),
     ]
     private = re.compile(r"(?<![\w.])/(work|root|home|Users)/\w")
     assert [str(p) for p in documents if private.search(p.read_text(encoding="utf-8"))] == []
