@@ -143,7 +143,25 @@ class LettersApi:
             raise NotFound("unknown-letter", message)
         state = "delivered" if state == "ok" else state
         refused = self._letters.outbox.refusals.get(letter, "")
-        return SentLetter(letter=letter, state=cast("LetterState", state), refused=refused)
+        return SentLetter(letter, cast("LetterState", state), refused, self._obstacle(letter))
+
+    def _obstacle(self, letter: PacketId) -> str:
+        """Return why an outgoing letter cannot travel, or "" if nothing is known to stop it."""
+        node = self._letters.outbox.lacks_route(letter)
+        if node is None:
+            return ""
+        router = self._context.node.router
+        if router.directory.is_gone(node):
+            why = "that node has stopped or has been declared dead"
+        elif router.geometry.has_orbits:
+            why = (
+                "no planned contacts between running nodes lead there, and stations relay between "
+                "passes only if they have terrestrial links"
+            )
+        else:
+            why = "no links lead there (see: meshd nodes)"
+        name = self._names.name_of(node)
+        return f"no route to {name}: {why}; letters are retried until they expire [no-route]"
 
     def pending(self) -> list[PendingLetter]:
         """List the outgoing letters that have not been delivered yet, oldest first."""
@@ -157,6 +175,7 @@ class LettersApi:
                 bytes=len(sending.posted.letter.body),
                 tries=sending.tries,
                 refused=self._letters.outbox.refusals.get(sending.posted.letter.id, ""),
+                obstacle=self._obstacle(sending.posted.letter.id),
                 expires_at=format_time(self._letters.outbox.expires_at(sending.posted)),
             )
             for sending in self._letters.outbox.view()

@@ -114,6 +114,8 @@ class LetterInTransit:
     """
     sending_ns: Duration = 0
     """Time that a thin route needs for the latest copy and those ahead of it, or else 0."""
+    loss_code: str = ""
+    """The error code with which the latest copy was reported lost, or "" if it was not."""
 
 
 class LetterOutbox:
@@ -153,6 +155,11 @@ class LetterOutbox:
         The status is "sending", "ok" once it is delivered, or the error code with which it failed.
         """
         return "sending" if letter in self._sending else self._settled.get(letter)
+
+    def lacks_route(self, letter: PacketId) -> NodeId | None:
+        """Return a letter's destination if its latest copy found no route, or else None."""
+        sending = self._sending.get(letter)
+        return sending.posted.destination if sending and sending.loss_code == "no-route" else None
 
     def expires_at(self, posted: PostedLetter) -> Instant:
         """Return the date from which receivers refuse a letter, corrected for a wrong clock."""
@@ -250,7 +257,7 @@ class LetterOutbox:
             return []
         if event.code == ENCRYPTION_REQUIRED:  # only an upgrade or a setting ends this
             self.refusals[sending.posted.letter.id] = event.code
-        return self._retry_later(replace(sending, lost=True), now)
+        return self._retry_later(replace(sending, lost=True, loss_code=event.code), now)
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward the retransmission of lost letters whose destination is now reachable."""

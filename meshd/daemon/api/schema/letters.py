@@ -49,6 +49,10 @@ class SentLetter(msgspec.Struct):
     """Error code with which the receiver has temporarily refused the letter, such as `port-full`;
     empty if it has not.
     """
+    obstacle: str = ""
+    """Why the letter cannot travel at present, as a sentence; empty if it is on its way or waits
+    for a planned contact.
+    """
 
 
 class PendingLetter(msgspec.Struct):
@@ -73,6 +77,10 @@ class PendingLetter(msgspec.Struct):
     refused: str
     """Error code with which the receiver has temporarily refused the letter, such as `port-full`;
     empty if it has not.
+    """
+    obstacle: str = ""
+    """Why the letter cannot travel at present, as a sentence; empty if it is on its way or waits
+    for a planned contact.
     """
 
 
