@@ -30,6 +30,11 @@ def drain(home: Home = None, json: Json = False) -> None:
         print_json(rest)
         return
     print_status(f"drained: {rest['shards']} shards and {rest['packets']} packets remain here")
+    if outputs := rest.get("outputs"):  # Releases up to 0.4.0 do not count outputs.
+        print_warning(
+            f"outputs of finished shards still held here: {outputs}; a later stage or a sink has "
+            "yet to use them, and their shards run again if this node stops or goes out of reach"
+        )
     if replicas := rest.get("replicas"):  # Releases up to 0.2.0 do not count replicas.
         print_warning(
             f"model replicas still loaded here: {replicas}; each serves until another node has "

@@ -87,7 +87,7 @@ class Shutdown:
         The commands that are handed back then get their grace period, if they need it.
 
         Returns:
-            The numbers of shards, packets and model replicas that this node still holds.
+            The numbers of shards, packets, model replicas and outputs that this node still holds.
         """
         node = self._node
         until = self._clock.now() + round(DRAIN_S * SECOND * self._clock.speed)
@@ -100,8 +100,10 @@ class Shutdown:
                 await self._driver.submit(Draining(0))
             with trio.move_on_after(STOP_GRACE_S):
                 await self._driver.wait_until(lambda: not node.scheduler.runner.schedule.stopping)
+        held = [shard for _, shard in node.scheduler.runner.view()]
         return DrainAnswer(
-            shards=len(node.scheduler.runner.view()),
+            shards=len(held),
+            outputs=sum(each.finished is not None and each.finished.code == "ok" for each in held),
             packets=len(node.forwarder.view()),
             replicas=len(self._replica_controllers()),
         )

@@ -314,6 +314,8 @@ class DrainAnswer(msgspec.Struct):
     """Number of packets that the node has not yet been able to forward."""
     replicas: int = 0
     """Number of model replicas that still serve here, because no other node has loaded them."""
+    outputs: int = 0
+    """Number of the held shards that have finished, and whose outputs are only on this node."""
 
 
 class UndrainAnswer(msgspec.Struct):
