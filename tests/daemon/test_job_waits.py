@@ -11,14 +11,20 @@ from meshd.cli.job import _activity
 from meshd.cli.job_words import shard_name
 from meshd.core import JobCancelled
 from meshd.daemon.api.schema.jobs import WaitStatus
+from meshd.daemon.handlers.job_passes import PassOutlook
+from meshd.daemon.handlers.job_placement import assess_nodes
 from meshd.daemon.handlers.job_waits import JobWaits, NodeRun, describe_start, queue_waits
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from meshd.scheduler.jobs.held_shard import RunState
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.placement.request import PlacementRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, JobId, NodeId
+from sim.engine.modelled_shards import task_command
+from sim.faults.announcements import announce_outage
 from sim.world import World, WorldOptions
 
 NOON = parse_time("2026-01-01T12:00:00Z")
@@ -29,7 +35,7 @@ def pair(worker: str) -> World:
     """Return a world of the nodes a and b, of which only `worker` has a slot."""
     world = World(1, start=NOON)
     for name in "ab":
-        world.add(name, work=WorkPolicy(int(name == worker)))
+        world.add(name, work=WorkPolicy(int(name == worker), ("onnx", "command")))
     world.start()
     world.connect("a", "b", 5 * MILLISECOND)
     world.run_for(6 * SECOND)
@@ -45,16 +51,20 @@ def submit(world: World, shards: int, at: str = "a", **changes: Any) -> JobId:
     return job
 
 
-def wait_of(world: World, job: JobId, at: str = "a") -> WaitStatus | None:
+def context_of(world: World, at: str = "a") -> Any:
+    """Return the parts of a daemon's context that its handlers need to describe a job."""
     host = world.host(at)
-    context: Any = SimpleNamespace(
+    return SimpleNamespace(
         node=host.node,
         me=host.id,
         clock=SimpleNamespace(now=lambda: world.now),
         config=SimpleNamespace(slots=1),
         names=SimpleNamespace(name_of=world.name_of),
     )
-    return JobWaits(context).of(job)
+
+
+def wait_of(world: World, job: JobId, at: str = "a") -> WaitStatus | None:
+    return JobWaits(context_of(world, at)).of(job)
 
 
 def expected_s(world: World, job: JobId) -> float:
@@ -121,6 +131,39 @@ def test_a_job_in_the_coordinators_queue_warns_of_its_deadline() -> None:
 
 
 @pytest.mark.long
+def test_a_job_whose_only_node_is_out_names_the_outage_and_starts_after_it() -> None:
+    world = pair("b")
+    outage = PlannedOutage(world.now + 10 * SECOND, world.now + 130 * SECOND)
+    announce_outage(world, "b", outage)
+    job = submit(world, 1)
+    world.run_for(30 * SECOND)
+    wait = wait_of(world, job)
+    assert wait is not None
+    assert wait.message.startswith("waits for the end of the planned outage of b; expected to")
+    view = world.job(job)
+    assert view is not None
+    request = PlacementRequest(job, view.row.spec, view.row.spec, (0,), view.sink)
+    reasons = dict(assess_nodes(context_of(world), request, world.now))
+    assert str(reasons[world.host("b").id]).startswith("it has a planned outage from")
+    world.run_for(round((expected_s(world, job) - 1) * SECOND))
+    assert not runs_on(world, "b", job)
+    world.run_for(20 * SECOND)
+    assert runs_on(world, "b", job)
+
+
+def test_no_result_is_expected_while_the_sink_has_no_room() -> None:
+    world = pair("b")
+    world.set_storage("a", 200_000)
+    world.store("a", bytes(190_000))
+    shard = ShardSpec(command=task_command(50_000, 0))
+    job = world.submit("a", JobSpec("j", "command", (shard,), guardians=1))
+    world.run_for(10 * SECOND)
+    wait = wait_of(world, job)
+    view = world.job(job)
+    assert wait is not None and wait.reason == "storage" and view is not None
+    assert PassOutlook(context_of(world), view.sink).of_shard(view, view.shards[0]) == (None, None)
+
+
 def test_a_job_behind_a_gap_names_the_pass_and_starts_in_it() -> None:
     sky = sky_from_preset("S:1400:86.4:1/1/0", [find_city("London")])
     plan = build_plan(sky, policy_with(sky, {"isl": "none"}), NOON, NOON + 12 * HOUR)

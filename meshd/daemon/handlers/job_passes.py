@@ -25,7 +25,14 @@ class PassOutlook:
             placed = broker.deferred(job)
             return {p.shard: (p.node, p.booking) for p in placed if p.node and p.booking}
 
+        @cache
+        def lacks_room(job: JobId) -> bool:
+            active = context.node.scheduler.coordinator.store.running.get(job)
+            full = active.lack_of_room if active else None
+            return full is not None and full[0] == sink
+
         self._deferred = deferred
+        self._lacks_room = lacks_room
         self._name_of = context.names.name_of
         self._forecast = Forecast(context.me, sink, context.node.router, context.clock.now())
 
@@ -34,8 +41,15 @@ class PassOutlook:
     ) -> tuple[AwaitedPass | None, Instant | None]:
         """Return the next pass that a leased shard needs, and when its result should arrive.
 
-        The prediction of its placement holds, unless the shard has missed that pass already.
+        The prediction of its placement holds, unless the shard has missed that pass already. No
+        arrival is predicted while the sink has no room.
         """
+        awaited, arrives_at = self._predict(view, shard)
+        return awaited, None if self._lacks_room(view.job) else arrives_at
+
+    def _predict(
+        self, view: JobView, shard: ShardView
+    ) -> tuple[AwaitedPass | None, Instant | None]:
         row = shard.row
         if deferred := self._deferred(view.job).get(shard.index):
             node, planned = deferred

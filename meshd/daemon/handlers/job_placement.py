@@ -161,6 +161,7 @@ def assess_nodes(
     delays = router.peek_delays_from(context.me, now)
     to_sink = router.peek_delays_from(request.sink, now)
     scheduler_delays = SchedulerDelays(request.work.kind, delays, to_sink)
+    constraints = PlacementConstraints(router)
     standing: dict[NodeId, Candidate | str] = {}
     for member in sorted(
         router.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
@@ -169,8 +170,10 @@ def assess_nodes(
             standing[member] = LEFT if node.membership.verdict(member) == "left" else SUSPECTED
         else:
             standing[member] = loads.assess(member, scheduler_delays, now)
+        if isinstance(standing[member], str):  # An outage explains why a node seems to be lost.
+            standing[member] = constraints.outage_reason(member, now) or standing[member]
     able = [each for each in standing.values() if isinstance(each, Candidate)]
-    reasons = PlacementConstraints(router).reasons(request, able, now)
+    reasons = constraints.reasons(request, able, now)
     return list((standing | reasons).items())
 
 

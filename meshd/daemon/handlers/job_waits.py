@@ -17,10 +17,14 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_diagnosis import describe_room
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.orbits.sky.timescale import format_time
+from meshd.queries.region_windows import Need
+from meshd.routing.outages import FOREVER
 from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.held_shard import RunState, expected_run_ns
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.states import Phase, WaitReason
+from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.forecast import Booking
 from protocols.record import Beacon
 from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId
@@ -78,7 +82,27 @@ class JobWaits:
             return None
         reason: AwaitedResource = "slot" if queued.reason is WaitReason.TURN else "node"
         wait = Wait(reason, queued.starts_at, None, queued.shards_ahead, queued.jobs_ahead)
+        if reason == "node":
+            wait = self._outage_wait(job) or wait
         return self._status(job, wait)
+
+    def _outage_wait(self, job: ActiveJob) -> Wait | None:
+        """Return the wait for the first node that may run a job's next shard after its outage."""
+        router = self._context.node.router
+        ready = (each for each in job.waiting if stages.has_inputs(job, job.shard_of(each)))
+        number = next(ready, None) if router.outages.schedules else None
+        if number is None:
+            return None
+        work = job.row.spec.work(job.spec_of(number))
+        refusal_of = PlacementConstraints(router).permanent_check(job.row.spec, work)
+        returns = []
+        for node in router.outages.schedules:
+            idle = self._scheduler.loads.idle_beacon(node)
+            if idle and idle.slots and work.kind in idle.kinds and not refusal_of(node):
+                need = Need(0, blocked=router.outages.blocked_starts(node, 0))
+                returns.append((need.first_start(self._now), node))
+        starts_at, node = min((each for each in returns if each[0] > self._now), default=(0, None))
+        return Wait("node", starts_at, node) if node and starts_at < FOREVER else None
 
     def _leased_waits(self, job: ActiveJob) -> list[Wait] | None:
         """Return the waits of the shards that have a node, or None if any of them may run."""
@@ -278,6 +302,8 @@ def describe_start(
 def _awaited(wait: Wait, node: str | None) -> str:
     """Name what a shard waits for, as a phrase that follows "waits for"."""
     match wait.reason:
+        case "node" if node:
+            return f"the end of the planned outage of {node}"
         case "node":
             return "a node that may run it"
         case "power":

@@ -150,6 +150,10 @@ class PlacementConstraints:
         """Return why a node violates the region or sunlight constraint before `end`, or ""."""
         return _first_reason(list(self._position_checks(spec, now)), node, now, end)
 
+    def outage_reason(self, node: NodeId, now: Instant) -> str:
+        """Return the planned outage or retirement that keeps a node from all work now, or ""."""
+        return self._outage(node, now, now)
+
     def group_of(self, spec: PlacementSpec, node: NodeId) -> object:
         """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
         if spec.spread == "operators":
