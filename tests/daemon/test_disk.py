@@ -39,6 +39,21 @@ async def test_the_parts_name_their_purposes_and_add_up_to_what_du_says(group: D
     assert (usage.parts[0].bytes, usage.parts[0].advice) == (40_960, "meshd file rm PATTERN")
 
 
+async def test_the_advice_names_no_missing_log_and_no_job_for_an_upload(group: DaemonGroup) -> None:
+    a = await group.up("a")
+
+    async def advice_for(kind: str) -> set[str]:
+        usage = await DiskApi(a.context).usage()
+        return {part.advice for part in usage.parts if part.kind == kind}
+
+    (a.home / "daemon.log").write_text("current")
+    assert await advice_for("logs") == {""}
+    (a.home / "daemon.log.1").write_text("earlier")
+    assert await advice_for("logs") == {"", "delete daemon.log.1"}
+    await run_sync(Client(a.home).put_blob, os.urandom(20_480))
+    assert await advice_for("programs-and-inputs") == {"freed within 10 minutes"}
+
+
 async def test_a_damaged_file_is_reported_once_and_repaired_by_publishing_it_again(
     group: DaemonGroup,
 ) -> None:

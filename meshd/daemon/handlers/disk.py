@@ -29,13 +29,13 @@ _ADVICE: dict[PartKind, str] = {
     "standing-results": "meshd standing follow {} -o FOLDER",
     "uncollected-results": "freed when the origin collects them",
     "kept": "meshd blob keep --drop CID",
-    "programs-and-inputs": "meshd job cancel JOB",
+    "programs-and-inputs": "freed when the work that needs them ends",
     "cache": "evicted when space is needed",
     "transfers": "freed when they end, or evicted",
     "database": "",
-    "environments": "meshd up --environments-max-mb MB",
+    "environments": "meshd config set environments_max_mb MB; meshd restart",
     "compiled": "delete the folder compiled",
-    "logs": "delete daemon.log.1",
+    "logs": "",
     "other": "",
 }
 """The advice that frees each kind of part, with a place for the name of its job."""
@@ -92,7 +92,10 @@ class DiskApi:
             yield self._results_purpose(attempt), (cid for row in rows.values() for cid in row.cids)
         yield _Purpose("kept"), node.blobs.pins.kept()
         blobs = self._context.blobs.view()
-        yield _Purpose("programs-and-inputs"), (cid for cid, _, is_pinned in blobs if is_pinned)
+        pinned = [cid for cid, _, is_pinned in blobs if is_pinned]
+        unused = (cid for cid in pinned if node.blobs.pins.counts.get(cid) == 0)
+        yield _Purpose("programs-and-inputs", advice="freed within 10 minutes"), unused
+        yield _Purpose("programs-and-inputs"), pinned
         yield _Purpose("cache"), (cid for cid, _, _ in blobs)
 
     def _results_purpose(self, attempt: JobId) -> _Purpose:
@@ -144,6 +147,8 @@ def _purpose_of(names: tuple[str, ...], blobs: str, owners: Mapping[str, _Purpos
         return _Purpose("transfers")
     if top == blobs and len(names) == 2:
         return owners.get(names[1], _Purpose("database" if ".sqlite" in names[1] else "other"))
+    if top == f"{LOG}.1":
+        return _Purpose("logs", advice=f"delete {top}")
     prefixes: dict[str, PartKind] = {
         STORE: "database",
         ENVIRONMENTS_FOLDER: "environments",
