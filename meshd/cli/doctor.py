@@ -205,6 +205,9 @@ def _problems(status: dict[str, Any]) -> Iterator[Finding]:
         )
     ahead = status["clock_ahead_s"]
     explained = any(problem["code"] in ("clock-mismatch", "clock-error") for problem in problems)
+    if ahead is not None and round(abs(ahead)) > CLOCK_FAILURE_S:  # A neighbour may be to blame.
+        groups = status.get("node_problems", ())
+        explained |= any(group["first"]["code"] == "clock-wrong" for group in groups)
     if ahead is not None and abs(ahead) > CLOCK_WARNING_S and not explained:
         state: Literal["failed", "warning"] = (
             "failed" if round(abs(ahead)) > CLOCK_FAILURE_S else "warning"

@@ -30,7 +30,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
 from protocols.link import Instance
-from protocols.types import MINUTE, SECOND
+from protocols.types import MINUTE, SECOND, NodeId
 
 NEW_KEY = "stop the daemon in the copied home, and start it in a new home with only its config.toml"
 """Advice shown when two daemons run with the same key because a home was copied."""
@@ -175,9 +175,7 @@ def _present_problems(context: DaemonContext, events: EventLog) -> Iterator[Prob
     yield from sky_problems(context)
     neighbours = context.node.neighbours
     name = context.names.name_of
-    for neighbour in neighbours.view():
-        if neighbour.ready and (problem := clock_mismatch(context, neighbour)):
-            yield problem
+    yield from clock_problems(context)
     since = context.clock.now() - context.node.router.pace.stretch(2 * DUPLICATE_REPORT_NS)
     copied = {node for node, at in events.duplicates.items() if at > since}
     if any(each.code == DUPLICATE and each.at > since for each in neighbours.refusals.view()):
@@ -185,6 +183,24 @@ def _present_problems(context: DaemonContext, events: EventLog) -> Iterator[Prob
     for node in sorted(copied):
         whose = "this node" if node == context.me else name(node)
         yield Problem(DUPLICATE, f"two daemons run with the same key, that of {whose}", NEW_KEY)
+
+
+def clock_problems(context: DaemonContext) -> Iterator[Problem]:
+    """Yield a problem for each neighbour whose clock differs, unless only that one is to blame.
+
+    Such a neighbour's clock is listed among the problems of other nodes.
+    """
+    now = context.clock.now()
+
+    def is_blamed(node: NodeId) -> bool:
+        return any(each.code == CLOCK_WRONG for each in context.node.health.problems_of(node, now))
+
+    for neighbour in context.node.neighbours.view():
+        problem = clock_mismatch(context, neighbour) if neighbour.ready else None
+        if problem is None:
+            continue
+        if problem.code != "clock-error" or is_blamed(context.me) or not is_blamed(neighbour.node):
+            yield problem
 
 
 def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | None:
