@@ -117,4 +117,5 @@ def _outlined(name: str, outline: str, radius_km: float) -> RegionSpec:
 def _unknown(place: str) -> NotFound:
     near = nearest(place, [*region_names(), *(name for name in _by_name() if name[3:])], 3, 0.7)
     hint = f"did you mean {' or '.join(near)}?" if near else "see meshd region catalog --all"
+    hint += " (for a station of your own, give its coordinates, as in Esrange=67.88,21.07)"
     return NotFound("unknown-city", f"no region or city is called {place!r}; {hint}")

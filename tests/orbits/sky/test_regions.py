@@ -275,6 +275,7 @@ def test_only_a_job_with_an_outline_needs_a_new_release(tmp_path: Path) -> None:
     ("region", "message"),
     [
         ('"Atlantis"', "no region or city is called 'Atlantis'"),
+        ('"Gateway-7"', "for a station of your own, give its coordinates"),
         ('"absent.geojson"', "cannot read"),
         ('{ place = "europe", speed_km_h = 5 }', "does not move"),
         ('{ place = "sunlit", radius_km = 5 }', "has no radius"),
