@@ -101,8 +101,8 @@ class JobWaits:
             if idle and idle.slots and work.kind in idle.kinds and not refusal_of(node):
                 need = Need(0, blocked=router.outages.blocked_starts(node, 0))
                 returns.append((need.first_start(self._now), node))
-        starts_at, node = min((each for each in returns if each[0] > self._now), default=(0, None))
-        return Wait("node", starts_at, node) if node and starts_at < FOREVER else None
+        first = min((each for each in returns if self._now < each[0] < FOREVER), default=None)
+        return None if first is None else Wait("node", *first)
 
     def _leased_waits(self, job: ActiveJob) -> list[Wait] | None:
         """Return the waits of the shards that have a node, or None if any of them may run."""
