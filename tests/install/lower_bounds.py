@@ -43,9 +43,7 @@ SMOKE_TESTS = {
     "tests/host/workers/test_wasm.py": "wasmtime",
     "tests/orbits/contacts/test_obstructions.py": "numpy pillow",
     "tests/orbits/sky/test_formats.py": "defusedxml sgp4",
-    "tests/orbits/sky/test_frames.py::test_an_orbit_is_the_same_in_every_frame_and_time_system": (
-        "skyfield"
-    ),
+    "tests/orbits/sky/test_frames.py::test_the_frame_of_2000_against_skyfield": "skyfield",
     "tests/research/test_paper_results.py::test_a_sweep_is_frames_and_figures": (
         "fonttools matplotlib pandas rich"
     ),

@@ -95,6 +95,7 @@ def test_the_line_for_uv_runs_a_job(
     check_commands(tmp_path / "bin", tmp_path)
 
 
+@pytest.mark.alone
 @pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.parametrize("origin", ["wheel", "git"])
