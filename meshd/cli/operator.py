@@ -255,8 +255,11 @@ def sign(
 
 
 def validity(at: str | None, lifetime: str) -> tuple[Instant, Duration]:
-    """Return the start and the length of a new certificate's validity."""
-    return _instant(at) - BACKDATE_NS, parse_lifetime(lifetime, "3650d")
+    """Return the start and the length of a new certificate's validity.
+
+    The lifetime counts from the present, so backdating the start does not bring the end forward.
+    """
+    return _instant(at) - BACKDATE_NS, BACKDATE_NS + parse_lifetime(lifetime, "3650d")
 
 
 def parse_lifetime(text: str, longest: str) -> Duration:

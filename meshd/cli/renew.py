@@ -13,7 +13,7 @@ import msgspec
 import typer
 
 from meshd.base.names import fold, not_found
-from meshd.cli.operator import At, Folder, folder_of, parse_lifetime, validity
+from meshd.cli.operator import At, Folder, folder_of, validity
 from meshd.cli.output import Columns, Home, Json, print_records
 from meshd.client.connection import Client
 from meshd.host.adapters.address import in_base58
@@ -111,7 +111,7 @@ def renew(
         raise InputError("usage", "name the nodes to renew, or give either --all or --expiring")
     wait_ns = parse_duration(wait)
     within_ns = None if expiring is None else parse_duration(expiring)
-    chosen_ns = None if lifetime is None else parse_lifetime(lifetime, "3650d")
+    chosen_ns = None if lifetime is None else validity(at, lifetime)[1]
     client = Client(home)
     listing = client.get(PATH)
     now = parse_time(listing["now"], 0)
@@ -237,7 +237,7 @@ def _lifetime(
     """Return the lifetime of a node's renewal, which is valid from `begin`.
 
     Args:
-        chosen_ns: The value of --lifetime, if it was given.
+        chosen_ns: The time from `begin` to the end that --lifetime asks for, if it was given.
         now: The daemon's mission time.
 
     Raises:

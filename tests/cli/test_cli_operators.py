@@ -41,6 +41,12 @@ def test_certificates_are_signed_shown_and_revoked(acme: Path, tmp_path: Path) -
     assert "[bad-node-id]" in operator(acme, "sign", "alice")[2]
 
 
+def test_a_short_certificate_lasts_for_its_whole_lifetime(acme: Path, tmp_path: Path) -> None:
+    flags = ("--at", "2026-06-28T12:00:00Z", "--lifetime", "2m", "--out", str(tmp_path / "cert"))
+    run = meshd("operator", "sign", NODE, *flags, "--operator", str(acme), "--json")
+    assert run.json["until"] == "2026-06-28T12:02:00.000Z"
+
+
 @pytest.mark.long
 def test_revoking_the_only_relay_names_the_nodes_behind_it(acme: Path, tmp_path: Path) -> None:
     near, relay, far = homes = [tmp_path / name for name in ("near", "relay", "far")]
