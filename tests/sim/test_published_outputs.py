@@ -8,6 +8,8 @@ import msgspec
 import pytest
 
 from meshd.core import FileRemoved, JobCancelled, Note, StandingJobWanted
+from meshd.core.blob_ledger import footprint
+from meshd.core.storage import Retention
 from meshd.network.files import published
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
@@ -138,6 +140,25 @@ def test_a_node_at_its_limit_of_files_leaves_the_shard_to_another(monkeypatch):
     world.run_for(MINUTE)
     assert (world.job(alone).row.code, world.job(either).row.code) == ("files-full", "")
     assert holders(world) == {"b": [None], "c": [FIRST_COPY]}
+
+
+@pytest.mark.parametrize(("limited", "code"), [("b", "files-full"), ("acd", "no-second-holder")])
+def test_outputs_displace_older_files_but_never_each_other(limited, code):
+    world = mesh()
+    for name in limited:
+        host = world.host(name)
+        host.config = replace(host.config, file_retention=Retention(size_bytes=footprint(1)))
+        world.kill(name)
+        world.restart(name)
+    world.run_for(20 * SECOND)
+    keys = {"publish": "p", "publish_copies": 2, "output_bytes": 100}
+    placement = PlacementSpec(nodes=(world.host("b").id,))
+    for count, expected in ((1, ""), (1, ""), (4, code)):
+        shards = tuple(ShardSpec(command=(str(number),)) for number in range(count))
+        job = world.submit("a", JobSpec("maker", "onnx", shards, placement=placement, **keys))
+        world.run_for(30 * SECOND)
+        assert world.job(job).row.code == expected
+        assert any(name.startswith(f"p/{job}/") for name in own(world, "b"))
 
 
 @pytest.mark.parametrize("is_gone_at_start", [False, True])

@@ -230,6 +230,21 @@ class PublishedFiles:
         """Return whether these files can be added within the limits on number and disk space."""
         return self._can_add({file.name: file.size for file in files})
 
+    def displaces_from(self, folder: str, files: Iterable[OutputFile]) -> bool:
+        """Return whether the retention would remove a file under `folder` to fit these files."""
+        if not self.retention.size_bytes:
+            return False
+        sizes = {file.name: file.size for file in files}
+        count, disk_bytes = self._totals_with(sizes)
+        for victim in (file for file in self._table.after(-1) if file.name not in sizes):
+            if self._is_within(count, disk_bytes):
+                break
+            if victim.name.startswith(f"{folder}/"):
+                return True
+            count -= 1
+            disk_bytes -= footprint(victim.size)
+        return False
+
     def displaces(self, name: str, size: int) -> bool:
         """Return whether the retention would remove other files to make room for this one."""
         return bool(self.retention.size_bytes) and not self._fits({name: size})
@@ -241,9 +256,13 @@ class PublishedFiles:
 
     def _fits(self, sizes: Mapping[str, int]) -> bool:
         """Return whether files of these names and sizes fit beside those that they leave."""
+        return self._is_within(*self._totals_with(sizes))
+
+    def _totals_with(self, sizes: Mapping[str, int]) -> tuple[int, int]:
+        """Return the number of files and their disk space, once these have been added."""
         replaced = [file.size for file in map(self.get, sizes) if file is not None]
         growth = sum(map(footprint, sizes.values())) - sum(map(footprint, replaced))
-        return self._is_within(self.count + len(sizes) - len(replaced), self.disk_bytes + growth)
+        return self.count + len(sizes) - len(replaced), self.disk_bytes + growth
 
     def _is_within(self, count: int, disk_bytes: int) -> bool:
         return count <= PUBLISHED_MAX and not 0 < self.bytes_max < disk_bytes

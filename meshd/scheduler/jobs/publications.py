@@ -258,10 +258,9 @@ class Publications:
             self._give_up_on_second(made, "holder-gone")
         effects: list[Effect] = []
         code = "ok"
-        message = ""
-        if not made.is_published and not self._files.has_room(made.files):
+        message = "" if made.is_published else self._lack_of_room(made.outputs, made.files)
+        if message:
             code = "files-full"
-            message = "its node has no room for more published files; remove some (meshd file rm)"
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made, shard.offer.sink, now)
             if made.second is not None:
@@ -278,6 +277,21 @@ class Publications:
             effects = self._publish(publication, made.files, made.second, now)
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
+
+    def _lack_of_room(self, outputs: ShardOutputs, files: tuple[OutputFile, ...]) -> str:
+        """Return why this node has no room for the files of a run, or "" if it has.
+
+        A job's outputs never displace each other, since the job would then complete without some.
+        """
+        if not self._files.has_room(files):
+            return "its node has no room for more published files; remove some (meshd file rm)"
+        folder = files[0].name.partition(f"/shard-{outputs.shard:04d}")[0] if files else ""
+        if folder and self._files.displaces_from(folder, files):
+            return (
+                "its node's retention would remove other outputs of this job to make room; "
+                "raise --files-max-mb there, or let the job use more nodes"
+            )
+        return ""
 
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
@@ -374,7 +388,7 @@ class Publications:
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
             if file.date > made_at and file not in repeated:
                 return "name-taken"
-        return "" if self._files.has_room(request.files) else "files-full"
+        return "files-full" if self._lack_of_room(request.outputs, request.files) else ""
 
     # --- publications in doubt ------------------------------------------------------------------
 
