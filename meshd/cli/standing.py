@@ -45,6 +45,9 @@ from meshd.client.standing import build_standing, follow_results, standing_path,
 from meshd.host.adapters.terminal import print_json, print_line, print_warning
 from protocols.errors import InputError
 
+LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
+"""The codes with which the submitter cannot collect a node's results, because it is full itself."""
+
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
 Command = Annotated[
     list[str] | None,
@@ -215,6 +218,11 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         "PROBLEM": _problem_codes,
     }
     print_table(*tabulate(answer["nodes"], columns), "no nodes")
+    if any(node["code"] in LACK_OF_ROOM for node in answer["nodes"]):
+        print_line(
+            "this daemon has no room for further results, so they wait on their nodes; "
+            f"free some with: meshd standing follow {name} --out FOLDER"
+        )
     for node in answer["nodes"]:
         for problem in node.get("problems", ()):
             print_line(f"{node['node_name']}: {describe_problem(problem)}")

@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from meshd.cli.standing import show
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
@@ -108,6 +109,9 @@ def test_a_program_is_replaced_and_processed_files_are_removed(mesh: Homes) -> N
     rows = [(row["file"], row["version"], row["data"]) for row in (first, next(results))]
     assert rows == [("tidy/1", 1, b"old\n"), ("tidy/2", 2, b"new\n")]
     assert carol.files("tidy", ["carol"])["files"] == []
+    keeping = ("run", *flags[:-1], "--replace", "--", "true")
+    assert "tidy stops removing its files" in standing(mesh, *keeping).err
+    assert "stops removing" not in standing(mesh, *keeping).err
     alice.stop_standing("tidy")
     assert list(results) == []
     assert standing(mesh, "rm", "tidy").code == 0
@@ -130,6 +134,17 @@ def test_a_follower_hears_of_expired_and_damaged_results(tmp_path: Path) -> None
     rows = [json.loads(line) for line in followed.out.splitlines()]
     assert [(row["number"], row["code"]) for row in rows] == [(3, "ok"), (4, "blob-damaged")]
     assert followed.err.count("already deleted 2 of the results of big") == 1
+
+
+def test_a_full_submitter_says_that_it_is_the_one_without_room(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    node = {"node_name": "sat", "heard_at": None, "waiting": 0, "uncollected": 9, "skipped": 0}
+    for state, code in (("running", "store-full"), ("store-full", "")):
+        answer = {"nodes": [node | {"state": state, "code": code}]}
+        monkeypatch.setattr(Client, "get", lambda client, path, answer=answer: answer)
+        show("big", tmp_path)
+        assert ("this daemon has no room" in capsys.readouterr().out) == bool(code)
 
 
 def test_the_usage_report_says_that_it_leaves_standing_jobs_out(mesh: Homes) -> None:

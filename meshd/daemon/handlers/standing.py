@@ -114,13 +114,23 @@ class StandingApi:
         if kept:
             names = some_names(sorted(map(self._names.name_of, kept)))
             warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
-        warnings += self._version_warnings(name) if request.replace else []
+        if request.replace:
+            warnings += [*self._removal_warnings(request), *self._version_warnings(name)]
         pattern = request.pattern.rstrip("/")
         reclaim_blobs(self._context, spec.cids)
         options = (request.existing, request.remove_files, request.replace)
         await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, *options))
         warnings += retirement_warnings(self._context, "no later result is collected", None)
         return replace(self.get(name), warnings=warnings)
+
+    def _removal_warnings(self, request: StartStandingRequest) -> list[str]:
+        """Warn if a replacement ends the removal of files, since the nodes' disks then fill."""
+        if request.remove_files or not self._jobs[request.name].row.order.removes_files:
+            return []
+        return [
+            f"{request.name} stops removing its files, so they will fill its nodes' disks; "
+            "to go on removing them, repeat this command with --remove-files"
+        ]
 
     def _version_warnings(self, name: str) -> list[str]:
         """Warn that a new version is provisional if nodes have not reported since the start."""
