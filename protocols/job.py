@@ -501,6 +501,14 @@ class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfet
     code: Code
 
 
+class CancelRequest(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
+    """A guardian's request that the job's leader cancel it, on behalf of a user."""
+
+    job: Job_
+    ends_at: Nanoseconds
+    """The job's deadline, which tells it apart from another job with the same id."""
+
+
 REMOVED_AT_ONCE_MAX = 64
 """Maximum number of jobs in one `RemoveJobs`."""
 
@@ -558,6 +566,7 @@ JobMessage: TypeAlias = (
     | ResultReady
     | ResultStored
     | ResultUnavailable
+    | CancelRequest
     | RemoveJobs
     | JobsRemoved
 )

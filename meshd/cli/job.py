@@ -23,7 +23,9 @@ from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_words import (
     REASSIGNMENTS,
     awaited_by,
+    describe_counts,
     describe_pass,
+    describe_phase,
     describe_traffic,
     describe_trouble,
     describe_wait,
@@ -377,10 +379,6 @@ def _status(job: dict[str, Any]) -> str:
     return f"{job['status']} ({job['code']})" if job["code"] else str(job["status"])
 
 
-PHASES_WITH_RESULT = ("finished", "delivered")
-"""Phases in which a shard has produced its result."""
-
-
 def show(job: JobName, home: Home = None, json: Json = False) -> None:
     """Show the status of a job and of each of its shards.
 
@@ -397,7 +395,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         [
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
-            *([("shards", _counts(answer))] if answer["status"] == "running" else []),
+            *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *([("waits for", wait)] if wait else []),
             *([("user", answer["user"])] if answer.get("user") else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
@@ -409,13 +407,12 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             *_traffic_field(answer),
         ]
     )
-    ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
     shards = answer["shard_list"]
     passes: Columns = {"WAITS FOR": describe_pass, "RESULT EXPECTED": "expected_at"}
     columns: Columns = {
         "SHARD": shard_name,
         "STAGE": lambda row: row["stage"] or None,
-        "PHASE": lambda row: _phase(row, ended),
+        "PHASE": lambda row: describe_phase(row, answer),
         "NODE": "holder_name",
         "RUN TIME": lambda row: f"{row['wall_ms'] / 1e3:.3f} s",
         "REASSIGNED": _reassignments,
@@ -426,13 +423,6 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
     }
     print_line("")
     print_records(shards, columns, "no shards")
-
-
-def _phase(shard: dict[str, Any], ended: bool) -> str:
-    """Return a shard's phase for display. `ended` says whether its job has ended."""
-    if shard.get("failed"):
-        return "failed"
-    return "stopped" if ended and shard["phase"] not in PHASES_WITH_RESULT else str(shard["phase"])
 
 
 def _reassignments(shard: dict[str, Any]) -> str:
@@ -609,17 +599,7 @@ def _activity(state: dict[str, Any]) -> str:
             return f"shard {state['shard']} {REASSIGNMENTS[state['event_code']]}"
         case "replaced":
             return f"shard {state['shard']} reassigned: {state['event_code']}"
-    return _counts(state)
-
-
-def _counts(job: dict[str, Any]) -> str:
-    counts = job["counts"]
-    running = job.get("running", counts["held"])
-    waiting = counts["waiting"] + counts["offered"] + counts["held"] - running
-    failed = job.get("failed", 0)
-    return f"{running} running, {waiting - failed} waiting" + (
-        f", {failed} failed" if failed else ""
-    )
+    return describe_counts(state)
 
 
 def logs(

@@ -19,6 +19,32 @@ REASSIGNMENTS = {
 }
 """Plain words for the codes with which a shard makes way for another."""
 
+PHASES_WITH_RESULT = ("finished", "delivered")
+"""Phases in which a shard has produced its result."""
+
+
+def describe_counts(job: dict[str, Any]) -> str:
+    """Say how many of a running job's shards run, wait and have failed, as far as that is known."""
+    counts = job["counts"]
+    unfinished = counts["waiting"] + counts["offered"] + counts["held"]
+    if leader := job.get("led_by"):
+        return f"{unfinished} unfinished; {leader} leads the job, and knows which of them run"
+    running = job.get("running", counts["held"])
+    failed = job.get("failed", 0)
+    text = f"{running} running, {unfinished - running - failed} waiting"
+    return f"{text}, {failed} failed" if failed else text
+
+
+def describe_phase(shard: dict[str, Any], job: dict[str, Any]) -> str:
+    """Return a shard's phase for display. The unfinished shards of an ended job have stopped."""
+    if shard.get("failed"):
+        return "failed"
+    if shard["phase"] in PHASES_WITH_RESULT:
+        return str(shard["phase"])
+    if job["status"] != "running":
+        return "stopped"
+    return "unfinished" if job.get("led_by") else str(shard["phase"])
+
 
 def describe_pass(shard: dict[str, Any]) -> str | None:
     """Describe the pass that a shard waits for, or return None if it waits for none."""

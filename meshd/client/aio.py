@@ -150,7 +150,8 @@ class AsyncMesh:
 
         Raises:
             MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several,
-                "not-running" if the job has ended, or "not-leading" if another node coordinates it.
+                "not-running" if the job has ended, or "not-leading" if another node coordinates it
+                and has not confirmed the cancellation.
         """
         return await self._run(partial(self._mesh.cancel, id))
 

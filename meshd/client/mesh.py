@@ -370,7 +370,7 @@ class Mesh:
             NotFound: "unknown-job" if the daemon has no such job.
             InputError: "ambiguous-job" if `id` is a prefix of several job ids.
             MeshError: "not-running" if the job has already ended, or "not-leading" if another node
-                now coordinates it.
+                coordinates it and has not confirmed the cancellation.
         """
         return dict(self._client.post(job_path(id, "/cancel")))
 

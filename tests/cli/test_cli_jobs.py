@@ -14,9 +14,10 @@ import trio
 import typer
 
 from meshd.cli.job import cancel
+from meshd.client import Job, Mesh
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.examples import DIGITS
-from tests.cli.conftest import MESHD, Homes, meshd
+from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd
 from tests.cli.job_files import ECHO, write
 from tests.daemon.api.fake_control import serving
 from tests.patience import until
@@ -148,6 +149,16 @@ def test_an_interrupted_submission_reports_that_the_job_continues(
     assert process.returncode == 130
     assert "goes-on continues" in errors and "meshd job cancel goes-on" in errors
     assert meshd("job", "cancel", "goes-on", home=mesh["bob"]).out == "goes-on is cancelled\n"
+
+
+@pytest.mark.long
+def test_a_guardian_that_does_not_lead_a_job_says_so_and_can_cancel_it(mesh: Homes) -> None:
+    Mesh(mesh["alice"]).submit(Job(command=["sleep", "600"]), id="led-elsewhere", strict=True)
+    until(lambda: meshd("job", "show", "led-elsewhere", home=mesh["bob"]).code == 0, WITHIN_S)
+    shown = meshd("job", "show", "led-elsewhere", home=mesh["bob"]).out
+    cancelled = meshd("job", "cancel", "led-elsewhere", home=mesh["bob"])
+    assert cancelled.out == "led-elsewhere is cancelled\n"
+    assert "1 unfinished; alice leads the job" in shown and "waiting" not in shown
 
 
 async def test_an_unconfirmed_cancellation_is_reported_as_pending(

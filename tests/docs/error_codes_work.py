@@ -105,7 +105,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "No action is needed.",
         ),
         "not-leading": (
-            "Another node now coordinates the job.",
+            "Another node coordinates the job. A cancellation is forwarded to it, so this means "
+            "that it has not confirmed one, or runs release 0.4.0.",
             "Repeat the request on the node that the message names.",
         ),
         "not-finished": (

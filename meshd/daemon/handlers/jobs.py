@@ -313,20 +313,35 @@ class JobsApi:
 
         Raises:
             MeshError: "not-running" if the job has ended, or "not-leading" if another node is its
-                coordinator.
+                coordinator and has not confirmed the cancellation.
         """
         view = self._find(job)
         name = given_id(view)
         if view.row.status is not JobStatus.RUNNING:
             raise MeshError("not-running", f"{name} has already ended: it {_ended(view)}")
-        if self._scheduler.coordinator.find(view.job) is None:
-            leader = self._names.name_of(self._scheduler.replicator.members_of(view.job)[0])
-            raise MeshError("not-leading", f"{leader} leads {name} now; cancel it there")
-        await self._driver.submit(JobCancelled(view.job))
-        await self._driver.wait_until(
-            lambda: self._row(view.job).status is not JobStatus.RUNNING, ANSWER_S
-        )
+        with trio.move_on_after(ANSWER_S):
+            while not self._is_over(view.job):  # The request is repeated for a new leader.
+                await self._driver.submit(JobCancelled(view.job))
+                await self._driver.wait_until(lambda: self._is_over(view.job), POLL_S)
+        if not self._is_over(view.job) and (leader := self._other_leader(view)):
+            message = f"{name} is led by {leader}, which has not confirmed the cancellation"
+            raise MeshError("not-leading", f"{message}; try again, or cancel it there")
         return self._summary(self._find(view.job))
+
+    def _is_over(self, attempt: JobId) -> bool:
+        """Return whether an attempt has ended for good. A follower's rows may be uncommitted."""
+        job = self._scheduler.coordinator.store.jobs.get(attempt)
+        if job is not None:
+            return job.row.status is not JobStatus.RUNNING
+        replicator = self._scheduler.replicator
+        return attempt not in replicator.live or replicator.knows_ended(attempt)
+
+    def _other_leader(self, view: JobView) -> str | None:
+        """Name the node that leads a job, or return None if this node coordinates it."""
+        if view.job in self._scheduler.coordinator.store.jobs:
+            return None
+        leader = self._guardians(view)[0]
+        return "another guardian" if leader == self._context.me else self._names.name_of(leader)
 
     def result(self, job: str, request: ResultRequest) -> list[JobOutput]:
         """Return the outputs of a job whose sink is this node, in shard order.
@@ -641,6 +656,7 @@ class JobsApi:
             sink_failover_at=None if failover_at is None else format_time(failover_at),
             user=row.user,
             wait=wait,
+            led_by=self._other_leader(view) if is_running else None,
         )
 
     def _running(self, view: JobView) -> int:

@@ -89,6 +89,7 @@ from protocols.job import (
     STILL_FETCHING,
     Adopt,
     Bid,
+    CancelRequest,
     CheckpointStored,
     Decline,
     Finished,
@@ -236,6 +237,7 @@ class Scheduler:
             Release: self.runner.on_release,
             CheckpointStored: self.runner.on_checkpoint_stored,
             ResultReady: self._on_ready,
+            CancelRequest: self._on_cancel_request,
             RemoveJobs: self.removals.on_request,
             JobsRemoved: self.removals.on_removed,
             Renew: self.coordinator.on_renewal,
@@ -457,11 +459,33 @@ class Scheduler:
                 view = self.find(job)
                 return [] if view is None else self._retry(view, now)
             case JobCancelled(job=job):
-                return self.coordinator.cancel(job, now)
+                return self._cancel(job, now)
             case JobForgotten(job=job, everywhere=True):
                 return self.removals.remove(job, now)
             case JobForgotten(job=job):
                 return [*self.coordinator.forget(job), *self.sink.forget(job)]
+
+    def _cancel(self, job: JobId, now: Instant) -> list[Effect]:
+        """Cancel a job or, on a follower, forward the request. The requester retries if it is lost.
+
+        All other guardians get it, because a follower may not know which of them leads.
+        """
+        replica = self.replicator.live.get(job)
+        if replica is None or self._coordinated(job) is not None:
+            return self.coordinator.cancel(job, now)
+        request = CancelRequest(job, replica.raft.hard_state.ends_at)
+        nodes = (node for node in replica.raft.others if V5 in advertised_by(self._router, node))
+        return [self._messenger.send(node, request, now) for node in nodes]
+
+    def _on_cancel_request(
+        self, source: NodeId, request: CancelRequest, now: Instant
+    ) -> list[Effect]:
+        """Cancel a job that this node leads, if the request comes from one of its guardians."""
+        replica = self.replicator.live.get(request.job)
+        if replica is None or source not in replica.raft.others:
+            return []
+        is_same_job = request.ends_at == replica.raft.hard_state.ends_at
+        return self.coordinator.cancel(request.job, now) if is_same_job else []
 
     def _retry(self, view: JobView, now: Instant) -> list[Effect]:
         """Start a job's next attempt, which also makes its damaged results on this node again."""

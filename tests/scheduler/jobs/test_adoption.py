@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import JobCancelled
+from meshd.core import JobCancelled, PayloadOffered
 from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.placement.messenger import JOB_PORT
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
+from protocols import JOB
+from protocols.job import CancelRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.world import World
@@ -139,6 +142,40 @@ def test_a_job_that_is_cancelled_under_the_next_leader_stops() -> None:
     world.post(leader, JobCancelled(job))
     world.run_for(SECOND)
     assert status(world, job) is JobStatus.CANCELLED and running(world) == {}
+
+
+def test_a_job_can_be_cancelled_at_its_home_after_another_node_has_taken_it_over() -> None:
+    world = ring()
+    job = submit_long(world)
+    world.run_for(5 * SECOND)
+    world.kill("a")
+    world.run_for(20 * SECOND)
+    world.restart("a")
+    world.run_for(10 * SECOND)
+    assert guardians(world, job)[0] != "a" and running(world)
+    world.post(world.host("a"), JobCancelled(job))
+    world.run_for(SECOND)
+    assert status(world, job) is JobStatus.CANCELLED and running(world) == {}
+    assert world.node("a").scheduler.replicator.knows_ended(job)
+
+
+def test_a_request_to_cancel_counts_only_from_a_guardian_of_the_same_job() -> None:
+    world = ring()
+    job = submit_long(world)
+    world.run_for(5 * SECOND)
+    members = guardians(world, job)
+    stranger = min(world.hosts.keys() - set(members))
+    deadline = world.node("a").scheduler.coordinator.store.jobs[job].row.deadline
+    for source, ends_at, expected in (
+        (stranger, deadline, JobStatus.RUNNING),
+        (members[1], deadline + 1, JobStatus.RUNNING),
+        (members[1], deadline, JobStatus.CANCELLED),
+    ):
+        payload = JOB.encode(CancelRequest(job, ends_at))
+        offer = PayloadOffered(f"{source}{ends_at}", world.host("a").id, JOB_PORT, payload, MINUTE)
+        world.post(world.host(source), offer)
+        world.run_for(SECOND)
+        assert status(world, job) is expected
 
 
 def test_holders_reach_a_member_that_joined_later() -> None:

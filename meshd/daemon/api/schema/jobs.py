@@ -167,6 +167,10 @@ class JobSummary(msgspec.Struct):
     """The reason why the job waits; null if a shard is running, if the job has ended, or if another
     node coordinates it.
     """
+    led_by: str | None
+    """Name of the node that coordinates the running job, or null if that is this node. Other nodes
+    know only which shards are delivered, and count the rest as `waiting`.
+    """
 
 
 class RetriedJob(JobSummary):
