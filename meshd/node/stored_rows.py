@@ -18,7 +18,7 @@ from meshd.core import Effect, Note, Persist
 from meshd.core.ports import SET_ASIDE_ROW
 from meshd.core.roster import decode_entry
 from meshd.core.trust.trust import CERTIFICATE_ROW
-from meshd.network.files.listings import LISTED_ROW, LISTING_ROW
+from meshd.network.files.listings import EXCLUDED_ROW, LISTED_ROW, LISTING_ROW
 from meshd.network.files.published import FILE_ROW, HOLDER_ROW, ORIGINAL_ROW, original_rows
 from meshd.network.files.table import file_rows
 from meshd.network.forwarding.callers import CALLER_ROW
@@ -89,7 +89,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
         partial(msgspec.json.decode, type=Nanoseconds),
     ),
     ORIGINAL_ROW: original_rows.decode,
-    HOLDER_ROW: bytes.decode,
+    **dict.fromkeys((HOLDER_ROW, EXCLUDED_ROW), bytes.decode),
     LETTER_ROW: partial(_decode, type=PostedLetter),
     **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from meshd.core import BlobStored, FilePublished, FileRemoved, FilesWanted
+from meshd.core import BlobStored, FilePublished, FileRemoved, FilesWanted, TrustRevoked
 from meshd.daemon.handlers.job_diagnosis import diagnose_inputs
 from meshd.network.files import listings, published
 from meshd.network.files.listings import POLL_NS
@@ -15,8 +15,11 @@ from protocols.cid import cid_of
 from protocols.codecs import FILE
 from protocols.files import CHANGES_MAX, FILE_PORT, FileChanges, PublishedFile
 from protocols.types import HOUR, MINUTE, SECOND
+from sim.drivers.mesh_operator import MeshOperator
 from sim.invariants.invariant import Violation
+from sim.scenario.actions import Revoke
 from sim.world import World
+from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.sim import file_worlds
 from tests.sim.file_worlds import PICTURE, listed, own, passes, publish, submit_held
 from tests.sim.sample_worlds import START, cabled
@@ -110,6 +113,37 @@ def test_a_node_that_restarts_without_files_is_forgotten():
     world.run_for(2 * POLL_NS)
     assert not world.node("a").listings.view()
     assert not [key for key in world.host("a").rows if key.startswith("list")]
+
+
+def test_the_files_of_a_revoked_node_stay_listed_as_out_of_reach(sent):
+    world = full_mesh(operators=1)
+    publish(world, "c", "picture")
+    world.run_for(5 * SECOND)
+    world.inject(world.host("a"), FilesWanted())
+    world.run_for(5 * SECOND)
+    MeshOperator(world).table[Revoke](Revoke(nodes=("c",)))
+    world.run_for(5 * SECOND)
+    world.kill("a")
+    world.restart("a")
+    sent.clear()
+    world.inject(world.host("a"), FilesWanted())
+    world.run_for(5 * SECOND)
+    (listing,) = world.node("a").listings.view().values()
+    assert listing.is_excluded and list(listing.table.files) == ["picture"] and not sent
+
+
+def test_the_list_of_an_excluded_node_is_followed_again_once_it_is_accepted():
+    world = line()
+    publish(world, "c", "picture")
+    world.run_for(2 * POLL_NS)
+    listings_of_a = world.node("a").listings
+    listings_of_a.handle(TrustRevoked(world.host("c").id, "certificate-expired"), world.now)
+    assert listings_of_a.view()[world.host("c").id].is_excluded
+    world.kill("c")
+    world.restart("c")
+    publish(world, "c", "later")
+    world.run_for(2 * POLL_NS)
+    assert list(listed(world, "a", "c")) == ["picture", "later"]
 
 
 def test_no_node_is_asked_unless_it_has_files_and_somebody_follows(sent):

@@ -149,12 +149,14 @@ class FilesApi(Application):
         return _info(self._context.me, self._context.names.name_of(self._context.me), file)
 
     def _holder(self, node: NodeId, as_of: Instant, now: Instant) -> FileHolder:
+        listing = self._context.node.listings.view().get(node)
+        is_excluded = listing is not None and listing.is_excluded
         return FileHolder(
             node=node,
             name=self._context.names.name_of(node),
             as_of=format_time(as_of) if as_of else None,
             age_s=round(max(0, now - as_of) / SECOND, 1) if as_of else None,
-            gone=self._context.node.router.directory.is_gone(node),
+            gone=is_excluded or self._context.node.router.directory.is_gone(node),
         )
 
     def watched(self) -> list[WatchedFolder]:

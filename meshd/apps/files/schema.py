@@ -41,7 +41,7 @@ class FileHolder(msgspec.Struct):
     age_s: float | None
     """Time since `as_of`; null if no list has arrived yet."""
     gone: bool
-    """Whether the node has been declared dead or has left the mesh."""
+    """Whether the node has been declared dead, has left the mesh, or has no valid certificate."""
 
 
 class FileList(msgspec.Struct):

@@ -48,6 +48,9 @@ LISTED_ROW = "listed/"
 LISTING_ROW = "listing/"
 """Key prefix of the stored rows that say, for each other node, as of when its files are known."""
 
+EXCLUDED_ROW = "listing-excluded/"
+"""Key prefix of the empty rows that mark the lists of nodes without a valid certificate."""
+
 POLL_NS = 60 * SECOND
 """Interval at which a follower asks a node that is in contact for changes to its files."""
 
@@ -84,6 +87,11 @@ class FileListing:
     """The names that have not been listed again since the whole list was asked for."""
     is_wrong: bool = False
     """Whether the latest checksum differed from that of the copy."""
+    is_excluded: bool = False
+    """Whether the node's certificate has expired or was revoked, which puts its files out of reach.
+
+    The list stays like that of a dead node, so that a job does not leave them out silently.
+    """
 
 
 class FileListings:
@@ -107,8 +115,10 @@ class FileListings:
                 return self._on_payload(event, now) if port == FILE_PORT else []
             case StatementAccepted(author=author, body=body):
                 return self._on_presence(author, body) if isinstance(body, Presence) else []
-            case NodeForgotten(node=node) | TrustRevoked(node=node):
+            case NodeForgotten(node=node):
                 return self._forget(node)
+            case TrustRevoked(node=node):
+                return self._exclude(node)
             case FilesWanted():
                 return self._refresh(event, now)
             case RosterLoaded():
@@ -139,6 +149,9 @@ class FileListings:
             listing.table.restore(values)
             listing.cursor = max(file.published_at for file in listing.table.files.values())
             self._note_outputs(node, listing.table.files.values())
+        for key, _ in rows:
+            if key.startswith(EXCLUDED_ROW):
+                self._listing(NodeId(key.removeprefix(EXCLUDED_ROW))).is_excluded = True
 
     # --- the nodes that have files ----------------------------------------------------------------
 
@@ -153,19 +166,35 @@ class FileListings:
             return self._forget(node)
         if self._is_following and FILES in presence.features and node != self._me:
             self._listing(node)
-        return []
+        return self._readmit(node)
+
+    def _exclude(self, node: NodeId) -> list[Effect]:
+        listing = self._listings.get(node)
+        if listing is None or not (listing.as_of and listing.table.files):
+            return self._forget(node)
+        listing.is_excluded = True
+        listing.is_awaited = False
+        return [Persist(EXCLUDED_ROW + node, b"")]
+
+    def _readmit(self, node: NodeId) -> list[Effect]:
+        listing = self._listings.get(node)
+        if listing is None or not listing.is_excluded:
+            return []
+        listing.is_excluded = False
+        return [Persist(EXCLUDED_ROW + node, None)]
 
     def _says_it_has_files(self, node: NodeId) -> bool:
         member = self._router.directory.members.get(node)
         return member is not None and FILES in member.presence.features
 
     def _forget(self, node: NodeId) -> list[Effect]:
+        unmarked = self._readmit(node)
         listing = self._listings.pop(node, None)
         if listing is None:
             return []
         listing.is_awaited = False
         removals = map(listing.table.remove, list(listing.table.files))
-        return [*removals, Persist(LISTING_ROW + node, None)]
+        return [*removals, *unmarked, Persist(LISTING_ROW + node, None)]
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -197,7 +226,7 @@ class FileListings:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
         steady = self._router.steady.read(now)
-        trip = self._router.round_trip(node, now)
+        trip = None if listing.is_excluded else self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
             listing.ask_at = now + self._poll_ns
@@ -226,7 +255,7 @@ class FileListings:
             changes = self._changes_for(node, message.after, now)
             return [self._send(node, changes, path.arrive if path else now, now)]
         listing = self._listings.get(node)
-        if listing is None or not isinstance(message, FileChanges):
+        if listing is None or listing.is_excluded or not isinstance(message, FileChanges):
             return []
         # The reply to a request that overtook an earlier reply repeats some changes, harmlessly.
         is_later = message.checksum is not None and message.after < listing.cursor < message.until
