@@ -92,6 +92,12 @@ def _once_each(files: list[dict[str, Any]], gone: set[str]) -> list[dict[str, An
     Raises:
         MeshError: "holder-gone" if an output is only on nodes that are gone.
     """
+    # A list that was stored by release 0.4.0 has the first copy of an output without its mark.
+    marked = {(file["name"], file["cid"]) for file in files if file.get("copy")}
+    files = [
+        file | {"copy": file.get("copy") or 1} if (file["name"], file["cid"]) in marked else file
+        for file in files
+    ]
     outputs = [file for file in files if file.get("copy")]
     outputs.sort(key=lambda file: (file["node"] not in gone, -file["copy"], file["published_at"]))
     best = {file["name"]: file for file in outputs}

@@ -7,6 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from meshd.client import published as finder
 from meshd.core import FileRemoved, JobCancelled, Note, StandingJobWanted
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import Retention
@@ -345,3 +346,13 @@ def test_a_job_that_finishes_in_a_gap_publishes_in_the_next_pass():
     assert (view.row.status, view.replaced) == (JobStatus.COMPLETED, 0)
     assert listed(world, "ground", "sat") == own(world, "sat") != {}
     assert not world.node("sat").publications.view()
+
+
+def test_an_output_is_taken_once_if_an_earlier_release_has_listed_its_first_copy(monkeypatch):
+    file = {"name": "p/job/shard-0000.out", "cid": "c", "bytes": 1, "published_at": ""}
+    copies = {"maker": None, "second": SECOND_COPY}
+    files = [file | {"node": n, "node_name": n, "copy": copy} for n, copy in copies.items()]
+    found = {"files": files, "nodes": [], "nearby_only": False, "warnings": []}
+    monkeypatch.setattr(finder, "list_files", lambda *_: found)
+    (taken,) = finder.held_file_finder(None, pytest.fail)("p/**", ())
+    assert "maker" in repr(taken)
