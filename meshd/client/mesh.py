@@ -15,14 +15,13 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
-from meshd.base.escaping import for_terminal
 from meshd.base.python_version import python_version
-from meshd.base.waits import Backoff
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.generated_job import check_generated_job
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import held_file_finder, list_files, publish_file, remove_files
+from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob, build
@@ -41,20 +40,7 @@ if TYPE_CHECKING:
 ASK_S = 60.0
 """Maximum duration of one long-polling request, after which the client sends a new one."""
 
-RECEIPT_POLL_BACKOFF = Backoff(2 * SECOND, 60 * SECOND)
-"""Duration of a long poll for a letter's receipt. The first is short, to report a refusal soon."""
-
 _log = logging.getLogger("meshd")
-
-_REFUSALS = {
-    "port-full": "that port is full of unread letters; check its name and that a program reads it",
-    "share-full": "its mailbox is full of unread letters from this node",
-    "mailbox-full": "its mailbox is full",
-    "disk-full": "its disk is full",
-    "store-locked": "another program has locked its store",
-    "store-unavailable": "it cannot write to its store at present",
-}
-"""Explanations of the codes with which a receiver temporarily refuses a letter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -639,7 +625,7 @@ class Mesh:
             wait: True blocks until the letter is on the receiver's disk. False returns as soon as
                 it is on the local daemon's disk.
             warn: Called with a message if the receiver temporarily refuses the letter during the
-                wait, for example because its mailbox is full. Logs a warning by default.
+                wait, or if no route leads there. Logs a warning by default.
 
         Raises:
             NotFound: "unknown-node" if no such node is known.
@@ -653,33 +639,11 @@ class Mesh:
         answer = self._client.post_bytes("/v1/letters", query, body)
         refusal = ""
         if wait:
-            answer, refusal = self._await_receipt(answer, node, port, warn)
+            answer, refusal = await_receipt(self._client, answer, node, port, warn)
         if answer["state"] not in ("sending", "delivered"):
             message = f"the letter to {node} was not delivered within {lifetime_s:g} s"
             raise MeshError(answer["state"], f"{message}: {refusal}" if refusal else message)
         return str(answer["letter"])
-
-    def _await_receipt(
-        self, answer: dict[str, Any], node: str, port: str, warn: Callable[[str], None]
-    ) -> tuple[dict[str, Any], str]:
-        """Long-poll until a letter is delivered or expires, calling `warn` for each new refusal.
-
-        Returns:
-            The letter's final `SentLetter` record, and the text of the last refusal or "".
-        """
-        refusal = ""
-        polls = 0
-        while answer["state"] == "sending":
-            code = answer.get("refused")  # release 0.1.0 does not send this field
-            if code and refusal != (
-                why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"
-            ):
-                warn(f"{node} refuses the letter to port {port!r}; it will be retried: {why}")
-                refusal = why
-            polls += 1
-            poll_s = RECEIPT_POLL_BACKOFF.delay_ns(polls) / SECOND
-            answer = self._client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
-        return answer, refusal
 
     def receive(self, port: str = INBOX, wait_s: float | None = None) -> Generator[Letter]:
         """Iterate over incoming letters, oldest first, blocking while there are none.

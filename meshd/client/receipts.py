@@ -1,0 +1,49 @@
+"""Waits for the receipt of a letter, and tells the sender what holds the letter up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from meshd.base.escaping import for_terminal
+from meshd.base.waits import Backoff
+from meshd.client.connection import Client
+from protocols.types import SECOND
+
+RECEIPT_POLL_BACKOFF = Backoff(2 * SECOND, 60 * SECOND)
+"""Duration of a long poll for a letter's receipt. The first is short, to report a refusal soon."""
+
+_REFUSALS = {
+    "port-full": "that port is full of unread letters; check its name and that a program reads it",
+    "share-full": "its mailbox is full of unread letters from this node",
+    "mailbox-full": "its mailbox is full",
+    "disk-full": "its disk is full",
+    "store-locked": "another program has locked its store",
+    "store-unavailable": "it cannot write to its store at present",
+}
+"""Explanations of the codes with which a receiver temporarily refuses a letter."""
+
+
+def await_receipt(
+    client: Client, answer: dict[str, Any], node: str, port: str, warn: Callable[[str], None]
+) -> tuple[dict[str, Any], str]:
+    """Long-poll until a letter is delivered or expires, and call `warn` for each new obstacle.
+
+    Returns:
+        The letter's final `SentLetter` record, and the text of the last refusal or "".
+    """
+    refusal = ""
+    obstacle = None
+    polls = 0
+    while answer["state"] == "sending":
+        code = answer.get("refused")  # release 0.1.0 does not send this field
+        if code and refusal != (why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"):
+            warn(f"{node} refuses the letter to port {port!r}; it will be retried: {why}")
+            refusal = why
+        if answer.get("obstacle") not in (obstacle, "", None):
+            obstacle = answer["obstacle"]
+            warn(obstacle)
+        polls += 1
+        poll_s = RECEIPT_POLL_BACKOFF.delay_ns(polls) / SECOND
+        answer = client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
+    return answer, refusal
