@@ -8,7 +8,7 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.bounds import CHUNK_BYTES_MAX
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
 LEASE_NS = 6 * SECOND
 """Usual lease duration: how long a holder may be silent, on top of network delay.
@@ -30,6 +30,13 @@ Its renewals would otherwise be most of a mesh's traffic. A dead holder is still
 
 LONG_SHARD_NS = 300 * SECOND
 """Run time, according to the submitter, from which a shard gets `LONG_LEASE_NS`."""
+
+TASK_LEASE_NS = 15 * MINUTE
+"""Lease duration for the run of a standing job, whose holder, coordinator and sink are one node.
+
+Its renewals can reveal no failure. They would wake the node every 2 s while the run waits for a
+slot or for power, and each would also renew all other leases that the node holds.
+"""
 
 LEASE_REVIEW_NS = 30 * SECOND
 """Interval at which a lease that waits for a distant contact is checked against current routes.

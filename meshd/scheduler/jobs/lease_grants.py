@@ -21,12 +21,14 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.checkpoints import Checkpoints
 from meshd.scheduler.jobs.held_inputs import HeldInputs
+from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
     LONG_LEASE_NS,
     LONG_SHARD_NS,
     OVERDUE_NS,
+    TASK_LEASE_NS,
     LeaseDeadlines,
     lease_length_ns,
 )
@@ -138,7 +140,7 @@ class LeaseGrants:
             job.place_by(now)
             return []
         discarded = self.checkpoints.before_offer(job, shard)
-        lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
+        lease_ns = self._usual_lease_ns(job, shard, lot)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
         is_ahead = bool(self._loads.gaps.arrival(node, now))
@@ -229,6 +231,12 @@ class LeaseGrants:
     def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
         """Return the nodes whose thin routes are full of offers, and when each has room again."""
         return self._deadlines.backlogged(now)
+
+    def _usual_lease_ns(self, job: ActiveJob, shard: int, lot: Lot) -> Duration:
+        """Return the duration of a new lease, without the allowances for load and thin links."""
+        if is_task(job.name):
+            return TASK_LEASE_NS
+        return LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
         """Return whether a shard gets the long lease, which every possible leader must expect."""
