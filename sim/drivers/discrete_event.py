@@ -120,7 +120,7 @@ class NodeMesh:
         """Names of the nodes at which `serve` actions have started services."""
         self._traffic = _traffic_of(world, scenario)
         self._out: set[str] = set()
-        self._job_client = JobClient(world)
+        self.job_client = JobClient(world)
         self.file_client = FileClient(world)
         self._operator = MeshOperator(world)
         self._table = self._action_table()
@@ -131,7 +131,7 @@ class NodeMesh:
             Send: self._send,
             Ping: self._send,
             Post: self._post,
-            **self._job_client.table,
+            **self.job_client.table,
             **self._operator.table,
             Serve: self._serve,
             Publish: self.file_client.perform,

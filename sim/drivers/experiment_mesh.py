@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from numbers import Real
 from pathlib import PurePath
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar, get_args
 
 import msgspec
 import numpy as np
@@ -26,8 +26,18 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
+from sim.outcomes.contacts import contacts_until
 from sim.outcomes.node_usage import NodeUsage, usage_of
-from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
+from sim.outcomes.outcome import (
+    Arrival,
+    Curve,
+    CurveStyle,
+    JobOutcome,
+    LetterOutcome,
+    Mark,
+    PacketOutcome,
+    PairContacts,
+)
 from sim.scenario.actions import (
     ACTIONS,
     DURATION_FIELDS,
@@ -96,6 +106,11 @@ class ExperimentMesh:
     def plan(self) -> ContactPlan | None:
         """The contact plan; None with `whole = "reached"`, or if only cables join the nodes."""
         return self._runner.setting.plan
+
+    @property
+    def contacts(self) -> tuple[PairContacts, ...]:
+        """The predicted and the actual contacts of each pair so far; empty without `[truth]`."""
+        return contacts_until(self._runner.setting, self.now)
 
     @property
     def now(self) -> Instant:
@@ -521,14 +536,17 @@ class ExperimentMesh:
         return await self._mesh.job(JobId(name))
 
     def is_right(self, result: Arrival) -> bool:
-        """Return whether a standing job's result is what its version makes of the published file.
+        """Return whether a result is what its program makes of the shard's inputs, or of the file.
 
         A result with an error code is never right.
 
         Raises:
+            ScenarioError: If it is the result of a shard whose job no running node has.
             InputError: "unsupported-action" under any driver but `heap`.
         """
-        return self._modelled("is_right").file_client.is_right(result)
+        mesh = self._modelled("is_right")
+        client = mesh.file_client if result.shard is None else mesh.job_client
+        return client.is_right(result)
 
     def was_damaged(self, result: Arrival) -> bool:
         """Return whether `flip_bit` has hit the file or the output of a standing job's result.
@@ -599,6 +617,47 @@ class ExperimentMesh:
             message = f"cannot measure {name!r}: {reprlib.repr(value)} is not a number"
             raise ScenarioError(message) from None
         self._runner.measure(str(name), number, calling_line())
+
+    def plot(
+        self,
+        panel: str,
+        label: str,
+        points: Iterable[tuple[TimeSpan, float]],
+        style: CurveStyle = "line",
+    ) -> None:
+        """Add a curve to the overview figure, whose panels share the time axis of the run.
+
+        Args:
+            panel: The title of the curve's panel. Panels appear in the order of their first curves.
+            label: The curve's name in the legend.
+            points: Pairs of a time since the start and a value, in any order.
+            style: `line`, `dots`, `losses` for red crosses, or `bound` for a dashed line.
+
+        Raises:
+            ScenarioError: If the style is unknown, or a point is not a time and a number.
+        """
+        if style not in (styles := get_args(CurveStyle)):
+            raise ScenarioError(f"cannot plot {label!r}: style must be one of {', '.join(styles)}")
+        curve: list[tuple[Instant, float]] = []
+        for point in points:
+            try:
+                at, value = point
+                curve.append((self._mesh.start + _ns(at), float(value)))
+            except (TypeError, ValueError, ScenarioError):
+                problem = f"{reprlib.repr(point)} is not a pair of a time and a number"
+                raise ScenarioError(f"cannot plot {label!r}: {problem}") from None
+        curve.sort(key=lambda point: point[0])
+        self._runner.curves.append(Curve(str(panel), str(label), style, tuple(curve)))
+
+    def mark(self, label: str, lasting: TimeSpan = 0) -> None:
+        """Label the present instant, or a period that begins now, in the overview figure.
+
+        Raises:
+            ScenarioError: If `lasting` is negative or is not a duration.
+        """
+        if _ns(lasting) < 0:
+            raise ScenarioError(f"cannot mark {label!r}: `lasting` must not be negative")
+        self._runner.marks.append(Mark(str(label), self.now, self.now + _ns(lasting)))
 
     def claim(self, holds: bool, what: str) -> None:
         """Assert a condition. If it is false the run continues, but is reported as failed.

@@ -17,6 +17,8 @@ from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import NotFound
 from protocols.types import JobId, NodeId
 from sim.engine.host import Host
+from sim.engine.modelled_shards import expected_outputs
+from sim.outcomes.outcome import Arrival
 from sim.outcomes.recorder import JobLog
 from sim.scenario.actions import Cancel, Retry, Submit
 from sim.scenario.errors import ScenarioError
@@ -37,6 +39,20 @@ class JobClient:
             Retry: self._retry,
         }
         """The handler of each action type that the client can perform."""
+
+    def is_right(self, result: Arrival) -> bool:
+        """Return whether the accepted output of a shard is what its program makes of its inputs.
+
+        Raises:
+            ScenarioError: If no running node has the job, so that its outputs cannot be read.
+        """
+        world = self._world
+        view = world.job(JobId(result.name))
+        if view is None or result.shard is None:
+            raise ScenarioError(f"cannot check a result: no running node has the job {result.name}")
+        expected = expected_outputs(view.row.spec, view.row.retry_of or view.job)[result.shard]
+        output = view.shards[result.shard].row.output
+        return output is not None and world.recorder.equivalents.get(output, output) == expected
 
     def _submit(self, action: Submit) -> str:
         world = self._world

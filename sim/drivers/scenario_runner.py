@@ -19,7 +19,7 @@ from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.contacts import contacts_until
 from sim.outcomes.metrics import is_built_in
-from sim.outcomes.outcome import Outcome, TimelineEvent, WorkflowOutcome
+from sim.outcomes.outcome import Curve, Mark, Outcome, TimelineEvent, WorkflowOutcome
 from sim.outcomes.recorder import job_outcome
 from sim.outcomes.workflows import workflow_outcome
 from sim.scenario.actions import (
@@ -81,6 +81,8 @@ class ScenarioRunner:
         self.mesh = mesh
         self.timeline: list[TimelineEvent] = []
         self.measured: dict[str, float] = {}
+        self.curves: list[Curve] = []
+        self.marks: list[Mark] = []
         self._workflows: dict[str, WorkflowOutcome] = {}
         self.claims = 0
         self.failed_claims: list[str] = []
@@ -279,6 +281,8 @@ class ScenarioRunner:
             outcome,
             happened=tuple(self.timeline),
             measured=self.measured,
+            curves=tuple(self.curves),
+            marks=tuple(self.marks),
             results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
             claims=self.claims,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -21,6 +21,9 @@ WHOLE_PEAK_COUNTER = "nodes_whole_peak"
 
 DIRECTION_UTILISATION = "link_utilisation"
 """Name of the sampled metric that holds the utilisation of one direction of a link, as "a>b"."""
+
+CurveStyle: TypeAlias = Literal["line", "dots", "losses", "bound"]
+"""The ways to draw a curve: joined, as separate dots, as red crosses, or as a dashed reference."""
 
 
 class PacketOutcome(msgspec.Struct):
@@ -298,6 +301,25 @@ class TimelineEvent(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...] = ()
 
 
+class Curve(msgspec.Struct, frozen=True):
+    """A series of values over time, which a script has added to the overview figure of its run."""
+
+    panel: str
+    """The title of the panel in which the curve is drawn."""
+    label: str
+    style: CurveStyle
+    points: tuple[tuple[Instant, float], ...]
+    """The instant and the value of each point, in time order."""
+
+
+class Mark(msgspec.Struct, frozen=True):
+    """An instant or a period that a script has labelled in the overview figure of its run."""
+
+    label: str
+    begin: Instant
+    finish: Instant
+
+
 class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One measurement of one metric at one instant, which is a row of `samples.csv`."""
 
@@ -360,3 +382,7 @@ class Outcome(msgspec.Struct, frozen=True):
     """The baselines of the jobs that replay workflows."""
     runs: tuple[ShardRun, ...] = ()
     """The runs of shards in the order of their start. Only the heap driver records them."""
+    curves: tuple[Curve, ...] = ()
+    """The curves that the script has added to the overview figure, in the order of its calls."""
+    marks: tuple[Mark, ...] = ()
+    """The instants and periods that the script has labelled in the overview figure."""

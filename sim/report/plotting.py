@@ -18,6 +18,7 @@ from matplotlib.colors import ListedColormap, to_rgb
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogFormatter, MaxNLocator
 
+from meshd.orbits.sky.timescale import DAY
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 
@@ -229,7 +230,7 @@ def save_plot(plot: Plot, path: Path | None) -> Path:
 
 
 class TimeAxis(NamedTuple):
-    """A plot's time axis, which counts seconds, minutes or hours since the start of the run."""
+    """A plot's time axis, which counts seconds, minutes, hours or days since the run began."""
 
     start: Instant
     unit_ns: Duration
@@ -238,6 +239,8 @@ class TimeAxis(NamedTuple):
     @classmethod
     def of(cls, start: Instant, finish: Instant) -> TimeAxis:
         """Return an axis whose unit suits a run from `start` to `finish`."""
+        if finish - start > 4 * DAY:
+            return cls(start, DAY, "days")
         for unit_ns, unit in ((HOUR, "h"), (MINUTE, "min")):
             if finish - start > 10 * unit_ns:
                 return cls(start, unit_ns, unit)

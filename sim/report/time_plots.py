@@ -82,12 +82,17 @@ def actions_of(outcome: Outcome) -> list[TimelineEvent]:
     return [event for event in outcome.happened if event.what != "post"]
 
 
+def label_time_axis(axes: Axes, clock: TimeAxis, finish: Instant) -> None:
+    """Make the x axis span the run, and name its unit and its origin."""
+    axes.set_xlim(0, clock.after(finish))
+    axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
+
+
 def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome, y_label: str = "") -> None:
     """Label the axes, and mark the scenario's timeline actions at their exact times."""
     if y_label:
         axes.set_ylabel(y_label)
-    axes.set_xlim(0, clock.after(outcome.finish))
-    axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
+    label_time_axis(axes, clock, outcome.finish)
     names: dict[float, dict[str, None]] = {}
     for event in actions_of(outcome):
         names.setdefault(clock.after(event.at), {})[event.what] = None

@@ -8,6 +8,7 @@ import pytest
 
 from sim.experiment import DriverName
 from tests.sim.script_bodies import DRIVERS, run
+from tests.sim.script_files import PAIR, outcome_of, write_script
 
 LINE = {
     "members": ["a", "b", "c"],
@@ -78,3 +79,28 @@ def test_packets_that_their_source_never_took_are_counted(tmp_path: Path, driver
     paused, killed = outcome.packets
     assert (paused.arrived_at, paused.lost) == (None, "")
     assert killed.lost in ("source-down", "node-killed")
+
+
+@pytest.mark.parametrize("is_lying", [False, True])
+def test_a_script_can_tell_a_right_result_of_a_shard_from_a_wrong_one(
+    tmp_path: Path, is_lying: bool
+) -> None:
+    body = f"""
+    await mesh.run_for(2)
+    await mesh.do("{"falsify" if is_lying else "behave"}", nodes="b")
+    await mesh.submit("a", "a", shards=1, estimate_s=1, on="b")
+    mesh.measure("right", mesh.is_right(await mesh.next_arrival()))
+    """
+    assert outcome_of(write_script(tmp_path, body)).measured["right"] == (not is_lying)
+
+
+def test_a_script_sees_the_predicted_and_the_actual_contacts_so_far(tmp_path: Path) -> None:
+    contacts = [{"between": ["a", "b"], "from": f"{at}s", "to": f"{at + 3}s"} for at in (1, 7)]
+    scenario = {**PAIR, "cables": [], "contacts": contacts, "truth": {"late_start": "1s"}}
+    body = """
+    await mesh.run_for(5)
+    (pair,) = mesh.contacts
+    (predicted,), (actual,) = pair.predicted, pair.actual
+    mesh.measure("late_ns", actual[0] - predicted[0])
+    """
+    assert outcome_of(write_script(tmp_path, body, scenario=scenario)).measured["late_ns"] == 1e9
