@@ -52,7 +52,7 @@ SMOKE_TESTS = {
     ),
     "tests/routing/test_snapshot.py::test_against_networkx": "networkx numba",
     "tests/sim/report/test_sweep.py::test_a_dask_cluster_gives_the_same_table": "distributed",
-    "tests/sim/report/test_trace_file.py": "backports-zstd",
+    "tests/sim/report/test_trace_file.py::test_the_file_is_what_was_hashed": "backports-zstd",
 }
 """The tests that run, each with the dependencies that it was chosen to exercise."""
 
