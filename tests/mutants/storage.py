@@ -24,7 +24,7 @@ def damaged_piece_sent(original):
 
 @mutant("damage is not reported", PinSet, "on_damaged", unattended=True)
 def damage_not_reported(original):
-    return lambda self, cid, now: original(self, cid, now)[1:]
+    return lambda self, cid: original(self, cid)[1:]
 
 
 @mutant("a new blob may be evicted although it is pinned", BlobLedger, "add", unattended=True)
