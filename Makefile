@@ -52,7 +52,7 @@ test: setup ## Run the quick tests (ARGS='-k custody' selects some)
 test-long: setup ## Run the long tests: real time, planted bugs, the manual's commands
 	$(PYTEST) -m 'long and not extended' $(ARGS)
 
-test-extended: setup ## Run the tests that CI leaves out: minutes each, or another environment
+test-extended: setup ## Run the tests that CI leaves out: the slowest, and those for another environment
 	$(PYTEST) -m 'extended and not alone' $(ARGS) || [ $$? = 5 ]
 	$(PYTEST) -n 0 -m alone $(ARGS) || [ $$? = 5 ] # 5 means that ARGS selected none of these
 

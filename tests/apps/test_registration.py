@@ -38,6 +38,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("package", "path"),
     [

@@ -15,6 +15,7 @@ ABSENT = cid_of(b"nobody put this")
 """The CID of a blob that no daemon has."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("data", [b"", b"orbit", bytes(range(256)) * 12_000])
 def test_a_stored_file_is_fetched_by_its_cid(daemons: Homes, tmp_path: Path, data: bytes) -> None:
     (tmp_path / "in").write_bytes(data)
@@ -32,6 +33,7 @@ def test_a_stored_file_is_fetched_by_its_cid(daemons: Homes, tmp_path: Path, dat
     assert {"cid": cid_of(data), "bytes": len(data), "kept": True} in rows
 
 
+@pytest.mark.long
 def test_blob_goes_through_pipes(daemons: Homes) -> None:
     data = os.urandom(700_000)
     home = ("--home", str(daemons["dave"]))

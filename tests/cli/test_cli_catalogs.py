@@ -60,6 +60,7 @@ def test_bad_element_sets_are_reported_and_the_rest_is_used(catalog: Path) -> No
     assert f"{catalog} line 5: SAT 2: 50 columns where a TLE line has 69" in run.err
 
 
+@pytest.mark.long
 def test_a_valid_file_causes_no_warning(catalog: Path) -> None:
     run = meshd("links", "SAT 1", "--catalog", str(catalog), "--from", AT, "--for", "5m", "--json")
     assert (run.code, run.err, run.json["refused"]) == (0, "", [])
@@ -111,6 +112,7 @@ def test_several_files_and_folders_are_one_sky(catalog: Path, tmp_path: Path) ->
     assert world.warnings(parse_time(AT)) == []
 
 
+@pytest.mark.long
 def test_a_folder_of_operator_ephemerides_is_a_sky_within_their_span(
     tmp_path: Path,
 ) -> None:
@@ -159,6 +161,7 @@ def test_json_for_a_constellation_lists_no_refusals() -> None:
     assert (answer["refused"], answer["warnings"]) == ([], [])
 
 
+@pytest.mark.long
 def test_warnings_of_a_background_daemon_reach_the_command_that_starts_it(
     catalog: Path, tmp_path: Path
 ) -> None:

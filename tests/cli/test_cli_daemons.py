@@ -74,6 +74,7 @@ def test_status_of_a_lone_daemon(daemons: Homes) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_foreground_daemon_prints_its_address_and_stops_on_ctrl_c(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [*MESHD, "up", "--home", str(tmp_path / "home")],
@@ -122,6 +123,7 @@ def test_without_a_daemon_commands_explain_how_to_start_one(tmp_path: Path) -> N
     assert ping.json["error"]["code"] == "no-daemon"
 
 
+@pytest.mark.long
 def test_interrupted_client_exits_130(daemons: Homes, tmp_path: Path) -> None:
     process = subprocess.Popen(
         [*MESHD, "ping", "dave", "-i", "30", "--home", str(daemons["dave"])],
@@ -237,6 +239,7 @@ def test_an_address_with_a_wrong_id_is_refused_and_not_stored(daemons: Homes) ->
     assert_refused(own, 2, "own-address")
 
 
+@pytest.mark.long
 def test_connect_then_disconnect(mesh: Homes, tmp_path: Path) -> None:
     home = tmp_path / "erin"
     assert meshd("up", "-d", "--name", "erin", home=home).code == 0
@@ -306,6 +309,7 @@ def test_standing_links_have_no_timeline(mesh: Homes) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_daemon_with_a_sky_resolves_names_of_satellites(tmp_path: Path) -> None:
     home = tmp_path / "sky"
     sky = ("--constellation", "iridium", "--stations", "London,Sydney", "--city", "London")

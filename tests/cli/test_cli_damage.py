@@ -15,6 +15,7 @@ ODD = "n\x1b]0;x\x07\x9b2J\u202e[/b]\nfake row"
 """A name with terminal escape sequences, a bidi override, rich markup and a newline."""
 
 
+@pytest.mark.long
 def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
     (tmp_path / "blobs").mkdir()
     for word in ("missing", "empty"):
@@ -41,6 +42,7 @@ def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_no_command_prints_control_codes_of_others_and_json_keeps_them(tmp_path: Path) -> None:
     home = tmp_path / "home"
     file = tmp_path / "job.json"

@@ -21,6 +21,7 @@ FLEET += ("--link=isl=none", "--link=terrestrial_rate_bps=1e9", "--link=uplink_r
 """A constellation in which only the station Below sees a satellite, s-1-1."""
 
 
+@pytest.mark.extended
 def test_a_satellite_reaches_a_far_station_through_the_near_one(tmp_path: Path) -> None:
     flags = (*FLEET, "--epoch", f"{EPOCH}@{format_time(MissionClock().now())}")
     below, north, satellite = (tmp_path / name for name in ("below", "north", "satellite"))

@@ -35,6 +35,7 @@ def offered(*words: str) -> list[str]:
     return run.out.split()
 
 
+@pytest.mark.long
 def test_the_help_names_every_command_on_50_lines() -> None:
     text = meshd("--help", COLUMNS="80").out
     assert len(text.splitlines()) <= 50
@@ -47,6 +48,7 @@ def test_the_help_names_every_command_on_50_lines() -> None:
     assert meshd().err == meshd("-h").out
 
 
+@pytest.mark.long
 def test_the_help_command_describes_every_verb_and_explains_one() -> None:
     listed = re.findall(r"^  (\S.*?)  ", meshd("help").out, re.MULTILINE)
     assert sorted(f"meshd {name}" for name in listed) == sorted(
@@ -56,11 +58,13 @@ def test_the_help_command_describes_every_verb_and_explains_one() -> None:
     assert meshd("help", "jbo") == meshd("jbo")
 
 
+@pytest.mark.long
 def test_the_version_is_a_flag_too() -> None:
     assert meshd("--version").out == f"meshd {installed_version()}\n"
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("shell", SCRIPTS)
 def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path: Path) -> None:
     if shutil.which(shell) is None:

@@ -32,6 +32,7 @@ shards = 2
 """A job file that converts words.txt to upper case in two shards."""
 
 
+@pytest.mark.long
 def test_command_job_runs_where_it_is_allowed(mesh: Homes, tmp_path: Path) -> None:
     file = write(tmp_path / "echo.toml", ECHO)
     run = meshd("job", "submit", file, "--json", home=mesh["bob"])
@@ -57,6 +58,7 @@ def test_command_job_runs_where_it_is_allowed(mesh: Homes, tmp_path: Path) -> No
     assert "3 shards in" in watch.out
 
 
+@pytest.mark.long
 def test_lines_of_a_text_are_split_and_joined(mesh: Homes, tmp_path: Path) -> None:
     (tmp_path / "words.txt").write_text("moon\nlight\nmesh\n")
     file = write(tmp_path / "upper.toml", UPPER)
@@ -77,6 +79,7 @@ def test_lines_of_a_text_are_split_and_joined(mesh: Homes, tmp_path: Path) -> No
     ]
 
 
+@pytest.mark.long
 def test_a_model_runs_on_the_mesh_and_its_sink_gets_the_labels(mesh: Homes, tmp_path: Path) -> None:
     file = str(DIGITS / "digits.job.toml")
     run = meshd("job", "submit", file, "--shards", "4", "--sink", "carol", home=mesh["alice"])
@@ -120,6 +123,7 @@ def test_a_failed_job_reports_its_reason(mesh: Homes, tmp_path: Path) -> None:
     assert result.code == 6
 
 
+@pytest.mark.long
 def test_running_job_can_be_cancelled(mesh: Homes, tmp_path: Path) -> None:
     text = 'kind = "command"\ncommand = ["sleep", "30"]\n'
     file = write(tmp_path / "sleeps.toml", text)
@@ -200,6 +204,7 @@ def test_bad_job_files_are_explained(
     assert run.err.endswith(f"[{code or 'bad-job-file'}]\n")
 
 
+@pytest.mark.long
 def test_unknown_jobs_files_and_nodes_are_refused(daemons: Homes, tmp_path: Path) -> None:
     assert meshd("job", "show", "feed", home=daemons["dave"]).code == 4
     missing = meshd("job", "submit", str(tmp_path / "none.toml"), home=daemons["dave"])

@@ -73,6 +73,7 @@ def issued(folder: Path) -> list[tuple[int, str]]:
     return [(row["serial"], row["node"]) for row in shown["certificates"]]
 
 
+@pytest.mark.extended
 def test_a_token_admits_one_node_and_is_kept_nowhere(folder: Path) -> None:
     start_first_node(folder)
     with invitation(folder) as (token, first), invitation(folder) as (other_token, second):

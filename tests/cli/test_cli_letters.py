@@ -23,6 +23,7 @@ from tests.cli.refused_commands import assert_refused
 from tests.patience import until
 
 
+@pytest.mark.long
 def test_a_letter_goes_over_a_relay_and_is_read_once(mesh: Homes) -> None:
     sent = meshd("send", "carol", "the pass is at 12:04", home=mesh["alice"])
     assert sent.code == 0 and sent.out.startswith("delivered to carol ("), sent
@@ -33,6 +34,7 @@ def test_a_letter_goes_over_a_relay_and_is_read_once(mesh: Homes) -> None:
     assert_refused(second_read, 7, "time-out")
 
 
+@pytest.mark.long
 def test_a_file_arrives_as_it_is(mesh: Homes, tmp_path: Path) -> None:
     file = tmp_path / "image.raw"
     file.write_bytes(os.urandom(150_000))
@@ -54,6 +56,7 @@ def test_an_open_file_is_put_as_in_the_first_release(mesh: Homes, tmp_path: Path
         assert file.tell() == 18
 
 
+@pytest.mark.long
 def test_letters_that_cannot_be_sent(mesh: Homes, tmp_path: Path) -> None:
     big = tmp_path / "big"
     big.write_bytes(bytes(200_000))
@@ -69,6 +72,7 @@ def test_letters_that_cannot_be_sent(mesh: Homes, tmp_path: Path) -> None:
         Mesh(alice).take(letter)
 
 
+@pytest.mark.long
 def test_a_stream_is_read_in_the_order_it_was_sent_in(mesh: Homes) -> None:
     alice = Mesh(mesh["alice"])
     carol = Mesh(mesh["carol"])
@@ -145,6 +149,7 @@ def line(tmp_path: Path) -> Iterator[Line]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_letters_outlive_a_kill_of_every_daemon_on_their_path(line: Line) -> None:
     a = Mesh(line.home("a"))
     line.kill("c")

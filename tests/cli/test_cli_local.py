@@ -46,6 +46,7 @@ def test_local_commands_leave_a_folder_alone_that_they_did_not_create(tmp_path: 
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_local_mesh_runs_commands_without_setup_and_leaves_nothing_behind(tmp_path: Path) -> None:
     default = {"XDG_DATA_HOME": str(tmp_path)}
     home = tmp_path / "meshd"

@@ -11,6 +11,7 @@ from tests.cli.conftest import meshd, up
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 def test_drain_is_shown_until_undrain_and_restart_applies_new_settings(tmp_path: Path) -> None:
     flags = ("--name", "a", "--slots", "2", "--allow-command", "--epoch", "2026-01-01T00:00:00Z")
     facts = up(tmp_path, *flags, MESHD_NAME="overridden")

@@ -124,6 +124,7 @@ def test_a_stage_gets_its_own_weights_alone(tmp_path: Path) -> None:
     assert [stage.packed.weights.size for stage in stages] == [WIDTH * WIDTH] * LAYERS
 
 
+@pytest.mark.long
 def test_a_fixed_batch_and_missing_weights_are_named_before_sending(tmp_path: Path) -> None:
     classifier(tmp_path, rows=7)
     assert "batches of exactly 7, and a shard has 4" in job(tmp_path, "validate").out
@@ -133,6 +134,7 @@ def test_a_fixed_batch_and_missing_weights_are_named_before_sending(tmp_path: Pa
     assert "'q1': put that file beside it" in job(tmp_path, "validate").out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", ["../{name}", "{folder}/{name}"])
 def test_neither_client_nor_worker_reads_weights_outside_the_folder(
     tmp_path: Path, form: str

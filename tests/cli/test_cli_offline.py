@@ -51,6 +51,7 @@ def run_and_list_imports(*arguments: str) -> tuple[int, str]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -64,6 +65,7 @@ def test_commands_without_a_daemon_load_nothing_heavy(arguments: tuple[str, ...]
     assert run_and_list_imports(*arguments) == (0, "[]")
 
 
+@pytest.mark.long
 def test_naming_a_sky_needs_no_compiler() -> None:
     script = "import sys, meshd.orbits.sky; sys.exit('numba' in sys.modules)"
     assert (
@@ -74,6 +76,7 @@ def test_naming_a_sky_needs_no_compiler() -> None:
     )
 
 
+@pytest.mark.long
 def test_client_commands_load_nothing_heavy(tmp_path: Path) -> None:
     assert run_and_list_imports("status", "--home", str(tmp_path)) == (3, "[]")
 
@@ -84,6 +87,7 @@ def test_version() -> None:
     assert meshd("version", "--json").json == {"version": project["version"]}
 
 
+@pytest.mark.long
 def test_an_offline_route_has_the_documented_fields() -> None:
     run = meshd("route", "London", "Sydney", "--constellation", "starlink-1", "--at", AT, "--json")
     answer = run.json
@@ -114,6 +118,7 @@ def test_no_route_gives_the_physical_reason() -> None:
     assert "no satellite is above the minimum elevation at Reykjavik" in run.err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "exit_code", "code"),
     [
@@ -144,6 +149,7 @@ def test_failures_have_a_code_and_an_exit_code(
     assert run.err.endswith(f"[{code}]\n")
 
 
+@pytest.mark.long
 def test_a_misspelt_name_gets_a_suggestion() -> None:
     assert (
         "did you mean Sydney"

@@ -17,6 +17,7 @@ ECHO = 'name = "echo"\nkind = "command"\ncommand = ["echo", "hello"]\n'
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_description_is_openapi() -> None:
     validate(describe())
 
@@ -38,6 +39,7 @@ NAMES = ("status", "id", "peers", "nodes", "table", "letters", "jobs", "blobs", 
 """API resources under `/v1/` that can be fetched without parameters."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_each_answer_fits_its_schema(alice: Client, name: str) -> None:
     answer = alice.get(f"/v1/{name}")
@@ -45,6 +47,7 @@ def test_each_answer_fits_its_schema(alice: Client, name: str) -> None:
     check(f"/v1/{name}", answer)
 
 
+@pytest.mark.long
 def test_answers_about_a_job_a_letter_and_a_probe_fit_their_schemas(
     alice: Client, mesh: Homes
 ) -> None:
@@ -62,6 +65,7 @@ def test_answers_about_a_job_a_letter_and_a_probe_fit_their_schemas(
     check("/v1/mail/{number}/taken", bob.post(f"/v1/mail/{mail[0]['number']}/taken"), "post")
 
 
+@pytest.mark.long
 def test_answers_of_a_daemon_with_a_sky_fit_their_schemas(tmp_path: Path) -> None:
     sky = ("--constellation", "iridium", "--stations", "London", "--city", "London")
     assert meshd("up", "-d", *sky, home=tmp_path).code == 0

@@ -27,6 +27,7 @@ def operator(acme: Path, *arguments: str) -> tuple[int, str, str]:
     return run.code, run.out, run.err
 
 
+@pytest.mark.long
 def test_certificates_are_signed_shown_and_revoked(acme: Path, tmp_path: Path) -> None:
     cert = tmp_path / "node.cert"
     code, out, err = operator(acme, "sign", NODE, "--site", "ONE-1", "--out", str(cert))
@@ -48,6 +49,7 @@ def test_a_short_certificate_lasts_for_its_whole_lifetime(acme: Path, tmp_path: 
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_revoking_the_only_relay_names_the_nodes_behind_it(acme: Path, tmp_path: Path) -> None:
     near, relay, far = homes = [tmp_path / name for name in ("near", "relay", "far")]
     try:
@@ -83,6 +85,7 @@ def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
     assert meshd("operator", "show").err.endswith("[no-operator]\n")
 
 
+@pytest.mark.long
 def test_capabilities_are_granted_and_narrowed(acme: Path) -> None:
     run = meshd("operator", "grant", "--operator", str(acme), "--hours", "2", "--json")
     wide = run.json["capability"]
@@ -94,6 +97,7 @@ def test_capabilities_are_granted_and_narrowed(acme: Path) -> None:
     assert "[bad-capability]" in run.err
 
 
+@pytest.mark.long
 def test_a_daemon_without_a_certificate_names_the_command_that_signs_it(
     acme: Path, tmp_path: Path
 ) -> None:
@@ -114,6 +118,7 @@ def test_open_mode_is_reported_by_log_status_and_doctor(daemons: Homes) -> None:
     assert "warn  trust: OPEN MODE" in meshd("doctor", home=daemons["dave"]).out
 
 
+@pytest.mark.long
 def test_bootstrap_addresses_are_added_and_removed(daemons: Homes) -> None:
     home = daemons["dave"]
     address = f"/ip4/192.0.2.7/tcp/4001/p2p/{NODE}"

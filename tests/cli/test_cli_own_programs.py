@@ -42,6 +42,7 @@ def outputs(home: Path, folder: Path, job: Job) -> list[bytes]:
     return client.result(state["job"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command", ["bin/hi", "./bin/hi", "files/bin/hi", "sh bin/hi", "sh -c bin/hi", "plain"]
 )
@@ -61,6 +62,7 @@ def test_a_job_of_0_1_0_may_write_to_the_name_of_its_file(alone: Path, tmp_path:
     assert outputs(alone, tmp_path, job) == [b"a\nb\n"]
 
 
+@pytest.mark.long
 def test_wildcards_and_folders_give_a_shard_for_each_file(alone: Path, tmp_path: Path) -> None:
     (tmp_path / "d[1]/deep").mkdir(parents=True)
     for name in ("b.txt", "a.txt", "d[1]/deep/c", "d[1]/.DS_Store"):
@@ -69,6 +71,7 @@ def test_wildcards_and_folders_give_a_shard_for_each_file(alone: Path, tmp_path:
     assert outputs(alone, tmp_path, job) == [b"a.txt", b"b.txt", b"d[1]/deep/c"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
@@ -96,6 +99,7 @@ def test_a_missing_program_is_a_warning_and_then_the_first_word(
     assert ": cannot run 'sleeep': the node has no such program" in first
 
 
+@pytest.mark.long
 def test_run_shows_output_while_the_program_runs(alone: Path, tmp_path: Path) -> None:
     script = f"echo $A; until test -e {tmp_path}/go; do sleep 0.1; done; seq 30000; echo e >&2"
     words = [*MESHD, "job", "run", "--home", str(alone), "-e", "A=é", "--", "sh", "-c", script]
@@ -107,6 +111,7 @@ def test_run_shows_output_while_the_program_runs(alone: Path, tmp_path: Path) ->
     assert out.split() == list(map(str, range(1, 30001)))
 
 
+@pytest.mark.long
 def test_counts_and_the_partial_result_of_a_cancelled_job(alone: Path, tmp_path: Path) -> None:
     text = 'command = ["sh", "-c", "echo {shard}; test {shard} = 0 || sleep 50"]\nshards = 5'
     assert submit(alone, tmp_path, text, "-d", "--id", "part").code == 0
@@ -119,6 +124,7 @@ def test_counts_and_the_partial_result_of_a_cancelled_job(alone: Path, tmp_path:
     assert Mesh(alone).partial_result("part") == {0: b"0\n", 1: None, 2: None, 3: None, 4: None}
 
 
+@pytest.mark.long
 def test_what_a_command_puts_out_stays_as_it_is_at_any_sink(mesh: Homes, tmp_path: Path) -> None:
     np.savez(tmp_path / "a.npz", x=np.arange(3))
     text = 'command = ["cat"]\ninputs = ["a.npz", "a.npz"]\nguardians = 1\nsink = "bob"'
@@ -151,6 +157,7 @@ def test_a_component_of_wasi_preview_2_runs(
     assert run.json["code"] == code
 
 
+@pytest.mark.long
 def test_large_files_reach_a_worker_and_a_reader_in_parts(
     mesh: Homes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,6 +197,7 @@ def test_readers_share_a_port_and_the_letter_of_one_that_ends_goes_back(alone: P
     assert [letter.body for letter in client.read("shared", count=9)] == [b"1"]
 
 
+@pytest.mark.long
 def test_a_run_finds_nothing_of_the_one_before(alone: Path, tmp_path: Path) -> None:
     (tmp_path / "kept").touch()
     litter = f"rmdir in; ln -s {tmp_path} in; mkdir -p out/a/b; touch x ../y files/z; chmod 0 out/a"
@@ -202,6 +210,7 @@ def test_a_run_finds_nothing_of_the_one_before(alone: Path, tmp_path: Path) -> N
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_many_tiny_shards_have_their_own_results_and_no_lines_in_the_log(
     mesh: Homes, tmp_path: Path
 ) -> None:

@@ -90,6 +90,7 @@ def results(outputs: list[bytes]) -> np.ndarray:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_pipeline_gives_the_models_result_though_a_stage_is_killed(
     workers: dict[str, Any], tmp_path: Path
 ) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from tests.cli.conftest import Homes, meshd
@@ -11,6 +13,7 @@ from tests.cli.job_files import ECHO, write
 from tests.cli.openapi_responses import check
 
 
+@pytest.mark.long
 def test_each_candidate_of_a_shard_is_listed_with_its_reason(mesh: Homes, tmp_path: Path) -> None:
     home = mesh["bob"]
     file = write(tmp_path / "echo.toml", ECHO)

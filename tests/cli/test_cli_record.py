@@ -34,6 +34,7 @@ def meshsim(*arguments: str) -> CommandRun:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> None:
     """Two daemons link, serve requests and run a job before ann is stopped and bob is killed.
 
@@ -72,6 +73,7 @@ def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> N
     assert min(stopped["signatures"], killed["signatures"]) >= 2
 
 
+@pytest.mark.long
 def test_the_key_is_not_in_the_recording(tmp_path: Path) -> None:
     home = tmp_path / "home"
     path = tmp_path / "a.rec"

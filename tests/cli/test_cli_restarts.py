@@ -61,6 +61,7 @@ def test_a_free_port_of_a_short_address_is_taken_again(homes: list[Path]) -> Non
     assert up(homes[0])["addresses"] == before
 
 
+@pytest.mark.long
 def test_a_start_that_fails_is_not_remembered(homes: list[Path]) -> None:
     assert meshd("up", "-d", "--constellation", "iridum", home=homes[0]).code == 4
     run = meshd("up", "-d", "--listen", "192.0.2.77:4001", home=homes[0])
@@ -171,6 +172,7 @@ def test_a_joining_node_gets_the_flags_of_the_mission_clock(homes: list[Path]) -
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("same_neighbour", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_both_daemons_of_a_copied_home_report_it(homes: list[Path], same_neighbour: bool) -> None:
     a, b, original, copy = homes

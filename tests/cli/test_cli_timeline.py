@@ -39,6 +39,7 @@ def plan_file(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.long
 def test_a_timeline_has_the_documented_fields() -> None:
     run = meshd(
         "route", "Manila", "Dalian", *KUIPER, "--timeline", "200s", "--step", "100ms", "--json"
@@ -95,6 +96,7 @@ def test_several_pairs_and_skies_share_one_table_and_one_figure(tmp_path: Path) 
     assert "Tokyo has no partner" in meshd("route", "London", "Sydney", "Tokyo").err
 
 
+@pytest.mark.long
 def test_an_export_of_a_preset_has_the_named_stations_alone(tmp_path: Path) -> None:
     options = ("--stations", "Manila,Esrange=67.88,21.07", "--for", "1s", "--step", "1s")
     assert meshd("export", "hypatia", *KUIPER, *options, "-o", str(tmp_path / "x")).code == 0
@@ -102,6 +104,7 @@ def test_an_export_of_a_preset_has_the_named_stations_alone(tmp_path: Path) -> N
     assert [line.split(",")[:2] for line in lines] == [["0", "Manila"], ["1", "Esrange"]]
 
 
+@pytest.mark.long
 def test_intervals_without_a_path_are_listed() -> None:
     ends = ("1174", "St Petersburg")
     answer = meshd("route", *ends, *KUIPER, "--timeline", "200s", "--step", "100ms", "--json").json
@@ -112,6 +115,7 @@ def test_intervals_without_a_path_are_listed() -> None:
     assert "ended: out of range" in dark["why"]
 
 
+@pytest.mark.long
 def test_without_a_step_a_table_lists_exact_changes() -> None:
     run = meshd("route", "Manila", "Dalian", *KUIPER, "--timeline", "60s")
     assert run.code == 0
@@ -146,6 +150,7 @@ def test_a_stable_path_reports_its_extra_delay() -> None:
     assert 0 < comparison["mean_extra_ms"] <= comparison["most_extra_ms"] < 0.05 * 120
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["hops", "energy"])
 def test_other_objectives(by: str) -> None:
     ends = ("route", "London", "New York", "--constellation", "starlink-1", *AT, "--json")
@@ -210,6 +215,7 @@ def test_a_contact_plan_needs_no_orbits(plan_file: str) -> None:
     assert [(row["peer"], row["light_ms"]) for row in links] == [("1", 13.0), ("3", 1500.0)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "exit_code", "code"),
     [

@@ -35,6 +35,7 @@ def run_topology(
     return captured.out
 
 
+@pytest.mark.long
 def test_topology_prints_metrics_and_compares_with_a_saved_plan(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

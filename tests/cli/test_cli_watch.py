@@ -48,6 +48,7 @@ def test_events_list_links_and_letters(mesh: Homes) -> None:
     assert lines and all("  link-up " in line for line in lines)
 
 
+@pytest.mark.long
 def test_followed_events_come_as_they_happen(mesh: Homes) -> None:
     command = [*MESHD, "events", "-f", "--json", "--only", "letter-kept"]
     with subprocess.Popen(
@@ -122,6 +123,7 @@ def running(home: Path, *flags: str, **variables: str) -> Iterator[subprocess.Po
         patience.communicate(process, WITHIN_S)
 
 
+@pytest.mark.long
 def test_the_tcp_port_for_metrics_serves_nothing_else(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -148,6 +150,7 @@ def test_promtool_accepts_the_metrics(mesh: Homes) -> None:
     assert process.returncode == 0, process.stderr
 
 
+@pytest.mark.long
 def test_a_bad_or_busy_address_for_metrics_is_refused(tmp_path: Path) -> None:
     assert_refused(meshd("up", "--metrics", "9469", home=tmp_path), 2, "bad-config")
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -165,6 +168,7 @@ def test_the_doctor_of_a_sound_daemon(mesh: Homes) -> None:
     assert {"home", "key", "store", "disk", "daemon", "links"} <= {row["what"] for row in run.json}
 
 
+@pytest.mark.long
 def test_the_doctor_finds_faults_and_suggests_repairs(tmp_path: Path) -> None:
     home = tmp_path / "home"
     assert meshd("up", "-d", home=home).code == 0
@@ -190,6 +194,7 @@ def test_the_doctor_finds_faults_and_suggests_repairs(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_systemd_is_notified_when_a_daemon_is_ready_and_when_it_stops(tmp_path: Path) -> None:
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as watcher:

@@ -149,6 +149,7 @@ def python_image() -> Image:
     return Image([own], {"Env": ["PATH=/own"], "Entrypoint": ["false"]})
 
 
+@pytest.mark.extended
 @needs("ldd")
 def test_an_executor_s_workers_run_in_an_image_with_the_caller_s_python(
     alice: Path, monkeypatch: pytest.MonkeyPatch
@@ -167,6 +168,7 @@ def test_an_executor_s_workers_run_in_an_image_with_the_caller_s_python(
         executor.submit(abs, 1).result()
 
 
+@pytest.mark.extended
 def test_a_service_in_a_lattice_appends_requests_to_the_image_s_command(
     alice: Path, tmp_path: Path
 ) -> None:

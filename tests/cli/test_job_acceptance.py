@@ -63,6 +63,7 @@ def test_a_strict_job_runs_in_a_mesh_of_three(mesh):
     assert sorted(Mesh(mesh["alice"]).job("strictly")["guardians"]) == ["alice", "bob", "carol"]
 
 
+@pytest.mark.extended
 def test_one_id_at_two_nodes_gives_each_submitter_its_own_result(tmp_path):
     with ExitStack() as stack:
         facts = {}

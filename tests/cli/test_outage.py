@@ -36,6 +36,7 @@ def _listed(home: Path) -> Any:
     return meshd("outage", "ls", "--json", home=home).json["outages"]
 
 
+@pytest.mark.extended
 def test_outage_is_cut_from_the_plan_survives_a_restart_and_can_be_cancelled(home: Path) -> None:
     def contacts(span: str) -> int:
         return len(meshd("links", "--for", span, "--json", home=home).json["links"])

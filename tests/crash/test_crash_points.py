@@ -169,6 +169,7 @@ def test_no_crash_point_loses_acknowledged_data(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_survey_detects_the_losses_of_a_looser_setting(
     recorder: Path, tmp_path: Path, memory: Path
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import httpx
+import pytest
 import trio
 
 from meshd.daemon.api.routes import control_app
@@ -19,6 +20,7 @@ from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment
 
 
+@pytest.mark.long
 async def test_every_kind_of_route_lists_its_sites_without_a_node(
     sim_clock: SimClock, tmp_path: Path
 ):

@@ -8,6 +8,7 @@ from typing import Any, get_args, get_origin
 
 import httpx
 import msgspec
+import pytest
 import trio
 
 from meshd.apps.files.schema import WatchFolderRequest
@@ -111,6 +112,7 @@ def check(operation: Operation, answer: httpx.Response) -> None:
         msgspec.json.decode(answer.content, type=kind)
 
 
+@pytest.mark.long
 def test_each_answer_is_of_the_type_that_its_handler_names(tmp_path: Path) -> None:
     clock = SimClock(5)
     responses = trio.run(answers, clock, tmp_path, clock=clock)

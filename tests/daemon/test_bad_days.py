@@ -50,6 +50,7 @@ async def pair(group: DaemonGroup) -> tuple[Daemon, Daemon]:
     return a, b
 
 
+@pytest.mark.long
 async def test_clients_that_wait_take_no_other_place_and_free_theirs_at_once(
     group: DaemonGroup,
 ) -> None:
@@ -68,6 +69,7 @@ async def test_clients_that_wait_take_no_other_place_and_free_theirs_at_once(
     await until(lambda: waiting(a) == before)
 
 
+@pytest.mark.long
 @pytest.mark.linux("macOS reports a full queue as a refusal")
 async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
@@ -128,6 +130,7 @@ async def test_a_sender_hears_of_a_full_port(
     assert [letter.body for letter in await run_sync(Mesh(b.home).read)] == [b"second"]
 
 
+@pytest.mark.long
 async def test_a_confirmation_is_answered_only_once_it_is_on_disk(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,6 +144,7 @@ async def test_a_confirmation_is_answered_only_once_it_is_on_disk(
         assert refusal.value.code == "not-stored"
 
 
+@pytest.mark.long
 async def test_refused_messages_are_counted_by_author(group: DaemonGroup) -> None:
     a, b = await pair(group)
     for port in ("job", "guard", "blob", "letter", "report", "parcel"):

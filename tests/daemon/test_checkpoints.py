@@ -38,6 +38,7 @@ echo "$first $step"
 
 @pytest.mark.parametrize("killed", ["worker", "daemon"])
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_killed_program_resumes_from_its_checkpoint(
     group: DaemonGroup, killed: str
 ) -> None:

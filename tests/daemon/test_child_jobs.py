@@ -52,6 +52,7 @@ async def check_placement_by_region(daemon: Daemon, client: Client, mesh: Mesh) 
     assert await call(run_in_executor) == 3
 
 
+@pytest.mark.extended
 async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,6 +36,7 @@ CITIES = RouteEnds("London", "Sydney")
 """The endpoints of the route queries in these tests."""
 
 
+@pytest.mark.long
 async def test_a_chain_of_standing_links_carries_a_packet(group: DaemonGroup) -> None:
     a, b, c = [await group.up(name) for name in "abc"]
     group.join(a, b)
@@ -57,6 +58,7 @@ async def test_a_chain_of_standing_links_carries_a_packet(group: DaemonGroup) ->
     assert arrived.hops == tuple(d.identity.node_id for d in (a, b, c))
 
 
+@pytest.mark.long
 async def test_routes_between_members_cross_no_site_without_a_daemon(group: DaemonGroup) -> None:
     """Only the two cities run daemons, so the plan has a route but the mesh has none."""
     sky = {"constellation": "iridium", "stations": ("London", "Sydney")}
@@ -74,6 +76,7 @@ async def test_routes_between_members_cross_no_site_without_a_daemon(group: Daem
     assert timeline["unreachable"] == [{"from_s": 0.0, "until_s": 300.0}]
 
 
+@pytest.mark.long
 async def test_a_slow_route_query_times_out(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +133,7 @@ async def test_digits_run_on_the_neighbour(group: DaemonGroup) -> None:
     assert view is not None and view.shards[0].row.holder == b.identity.node_id
 
 
+@pytest.mark.long
 async def test_the_rows_of_a_fetch_grow_and_end_with_the_whole_blob(group: DaemonGroup) -> None:
     a = await group.up("a")
     b = await group.up("b")
@@ -152,6 +156,7 @@ async def test_the_rows_of_a_fetch_grow_and_end_with_the_whole_blob(group: Daemo
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_shard_over_its_limit_fails_its_job_with_the_code(group: DaemonGroup) -> None:
     a = await group.up("a", commands("a"))
     spec = JobSpec(
@@ -181,6 +186,7 @@ async def test_commands_run_only_where_they_are_allowed(group: DaemonGroup) -> N
     assert view.shards[0].row.epoch == 0  # never even offered
 
 
+@pytest.mark.long
 async def test_a_broken_frame_closes_its_own_link_alone(group: DaemonGroup) -> None:
     a, b, c = [await group.up(name) for name in "abc"]
     group.join(a, b)

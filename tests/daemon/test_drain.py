@@ -62,6 +62,7 @@ async def test_a_job_for_a_drained_node_is_refused_with_that_reason(group: Daemo
         check_candidates(station.context, spec)
 
 
+@pytest.mark.extended
 async def test_a_served_model_moves_off_a_drained_node_without_losing_a_frame(
     group: DaemonGroup,
 ) -> None:

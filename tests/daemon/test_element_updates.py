@@ -43,6 +43,7 @@ def large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planning, "SMALL", 0)
 
 
+@pytest.mark.long
 async def test_a_small_sky_is_planned_for_hours(sim_clock: SimClock) -> None:
     clock = SimMissionClock(sim_clock, NOON + MINUTE)
     sky = sky_of(SETS)
@@ -59,6 +60,7 @@ async def test_a_small_sky_is_planned_for_hours(sim_clock: SimClock) -> None:
     assert spans == [(MINUTE, 4 * HOUR), (2 * HOUR, 6 * HOUR)]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("large")
 @pytest.mark.parametrize("count", [2, PATCHED_MAX + 1])
 async def test_a_plan_is_swapped_whole_at_the_tick(sim_clock: SimClock, count: int) -> None:
@@ -165,6 +167,7 @@ async def test_loaded_elements_survive_a_restart(fast_group: DaemonGroup) -> Non
     assert plan_of(again).sky == answer.sky
 
 
+@pytest.mark.long
 async def test_stored_updates_are_complete_or_refused(fast_group: DaemonGroup) -> None:
     file = fast_group.folder / "sky.json"
     file.write_text(omm(tuple(SETS)))

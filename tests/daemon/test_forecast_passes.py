@@ -114,6 +114,7 @@ def count_notes(fleet: DaemonFleet) -> Counter[str]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_job_crosses_passes_that_open_late_and_break(tmp_path: Path) -> None:
     """Each pass opens a minute late and breaks for a minute. A minute takes one real second.
 
@@ -174,6 +175,7 @@ async def test_a_job_crosses_passes_that_open_late_and_break(tmp_path: Path) -> 
         assert (notes["node-suspected"], notes["node-gone"]) == (0, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "tolerance_s"), [({}, 180), ({"pass_tolerance": "0s"}, 0)], ids=["default", "0s"]
 )

@@ -93,6 +93,7 @@ def test_the_figures_are_the_bytes_that_the_links_carried(keys: dict[str, int]) 
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("stages", "ground_rate_bps"), [(1, 1e8), (2, 1e10)])
 def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
     stages: int, ground_rate_bps: float
@@ -141,6 +142,7 @@ def test_inputs_that_no_node_has_measured_are_unknown_and_not_zero() -> None:
     assert words.endswith("; unknown: the inputs of 6 shards on earlier releases")
 
 
+@pytest.mark.long
 def test_a_mesh_without_a_constellation_gets_one_total() -> None:
     world = full_mesh("ab")
     view = run_job(world, "a", guardians=1, input_bytes=MB)

@@ -42,6 +42,7 @@ def partial_bytes(mesh: Line, cid: str, at: int) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
     blobs = [os.urandom(4_000_000) for _ in range(3)]
     cids = [mesh.client(0).put_blob(data) for data in blobs]
@@ -55,6 +56,7 @@ def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
 
 @pytest.mark.parametrize("victim", [3, 1, 0])
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, victim: int) -> None:
     """Bytes that were on disk are not requested again."""
     data = os.urandom(24_000_000)
@@ -77,6 +79,7 @@ def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, vict
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_an_interrupted_fetch_keeps_its_bytes_and_resumes_from_them(mesh: Line) -> None:
     data = os.urandom(24_000_000)
     cid = mesh.client(0).put_blob(data)

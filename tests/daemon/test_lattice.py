@@ -129,6 +129,7 @@ async def check_transports(fleet: DaemonFleet) -> None:
         assert await call(through_tunnel, local_port, server) == b"over a million"
 
 
+@pytest.mark.extended
 async def test_a_dozen_daemons_carry_everything_and_survive_the_loss_of_one(tmp_path: Path) -> None:
     path, detour = two_paths()
     recording = tmp_path / "London.rec"

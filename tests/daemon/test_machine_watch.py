@@ -104,6 +104,7 @@ async def test_a_small_step_back_is_one_event(group: DaemonGroup) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> None:
     home = tmp_path / "a"
     offset = tmp_path / "offset"
@@ -125,6 +126,7 @@ def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_waiting_letter_outlasts_steps_of_twenty_years_in_both_directions(tmp_path: Path) -> None:
     home = tmp_path / "a"
     days = tmp_path / "days"

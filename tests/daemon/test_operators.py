@@ -64,6 +64,7 @@ async def first_refusal(daemon: Daemon, within_s: float = 10.0) -> str:
                 return note.code
 
 
+@pytest.mark.long
 async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     fast_group: DaemonGroup,
 ) -> None:
@@ -84,6 +85,7 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     assert again.api.nodes.status().trust.revoked == {acme.id: [3]}
 
 
+@pytest.mark.long
 async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme")
     rival = operator(fast_group, "rival")
@@ -103,6 +105,7 @@ async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
     assert not any(link.ready for link in a.api.nodes.peers())
 
 
+@pytest.mark.long
 async def test_two_operators_that_trust_each_other_are_one_mesh(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme", "A-*")
     rival = operator(fast_group, "rival", "R-*")
@@ -164,6 +167,7 @@ def manoeuvred(e: Elements) -> Elements:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
     fast_group: DaemonGroup,
 ) -> None:

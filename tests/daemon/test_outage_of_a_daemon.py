@@ -21,6 +21,7 @@ from tests.daemon.daemon_star import star
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 async def test_a_served_model_hands_over_before_an_outage_without_losing_a_frame(
     group: DaemonGroup,
 ) -> None:

@@ -41,6 +41,7 @@ BYTES_S = RATE_MBPS * 1e6 / 8
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_relay_keeps_its_slow_link_useful_under_tenfold_overload(tmp_path: Path) -> None:
     async with open_slow_line(tmp_path, 3) as line:
         source, _, sink = line.daemons
@@ -106,6 +107,7 @@ async def test_the_relay_and_the_source_both_show_the_full_link(tmp_path: Path) 
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_a_busy_neighbour_takes_no_room_from_datagrams_to_others(group: DaemonGroup) -> None:
     here, busy, behind, idle = [await group.up(name) for name in ("here", "busy", "behind", "idle")]
     for near, far in ((here, busy), (busy, behind), (here, idle)):

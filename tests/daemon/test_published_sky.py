@@ -135,6 +135,7 @@ def test_single_set_beats_a_version_only_if_it_was_issued_later(issued: int, hou
     assert source.next_change(T0 + HOUR) == T0 + 2 * HOUR
 
 
+@pytest.mark.long
 async def test_plan_is_rebuilt_if_a_station_moves_under_its_name() -> None:
     sky = sky_of([1, 2], stations=[OSLO])
     source = PlanSource(sky, policy_for(sky))

@@ -40,6 +40,7 @@ COUNT = {
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path: Path) -> None:
     clock = HeldClock(parse_instant(RING.epoch), RING.speed)
     shared = DaemonEnvironment(clock, WorkerPool())

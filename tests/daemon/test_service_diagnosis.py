@@ -51,6 +51,7 @@ async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: Daem
     assert (await services.ask("picky", AskServiceRequest("good", 60.0))).text == "good\n"
 
 
+@pytest.mark.long
 async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_path: Path) -> None:
     config = Config(constellation="iridium", epoch=EPOCH)
     async with open_daemons(config, tmp_path) as fleet:

@@ -147,6 +147,7 @@ async def test_daemon_outlives_a_version_that_it_cannot_plan(
         assert a.plan_source.updates.warnings(SOON + 2 * TICK_NS) == []
 
 
+@pytest.mark.long
 async def test_running_planner_keeps_the_last_sky_until_a_version_repairs_it(monkeypatch) -> None:
     def build_plan(sky, *rest, original=planner.build_plan):
         if "Lima" in sky.names:

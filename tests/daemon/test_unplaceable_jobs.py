@@ -17,6 +17,7 @@ LONDON = {"latitude_deg": 51.5, "longitude_deg": -0.1, "radius_km": 1_000.0}
 """The region within 1,000 km of London, as it is written in a job."""
 
 
+@pytest.mark.long
 async def test_nodes_that_left_or_are_excluded_are_no_candidates(group: DaemonGroup) -> None:
     a, b, c = [await group.up(name, Config(name=name, allow_command=True)) for name in "abc"]
     group.join(a, b)

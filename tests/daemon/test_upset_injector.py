@@ -81,6 +81,7 @@ def other_processor(output: Path, finished: ShardFinished) -> ShardFinished:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
     group: DaemonGroup,
 ) -> None:

@@ -34,6 +34,7 @@ def check_positions(page: Page) -> None:
     assert len(sites) > 3 and np.abs(drawn - exact).max() < 1.0
 
 
+@pytest.mark.extended
 def test_every_panel_works_among_a_million_satellites(browser: Browser, tmp_path: Path) -> None:
     flags = (*under_sky(1_000_258), "--epoch", "2027-01-25T02:55:00Z")
     with daemon(tmp_path, *flags) as address, visit(browser, address) as page:

@@ -118,6 +118,7 @@ def test_the_demo_heals_what_is_failed_by_hand(browser: Browser, tmp_path: Path)
             assert max(map(len, meshd(command, home=tmp_path / "London").out.splitlines())) <= 100
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "satellites", [72, 1_584, pytest.param(10_000, marks=pytest.mark.extended)]
 )
@@ -164,6 +165,7 @@ def test_a_sky_moves_and_answers(
         why.to_contain_text("Linkedin sight of each other")
 
 
+@pytest.mark.extended
 def test_a_link_holds_the_view_and_a_paused_page_rests(browser: Browser, tmp_path: Path) -> None:
     sky = *under_sky(72), "--epoch", "2026-01-01T06:00:00Z"
     seen = "JSON.stringify([meshd.view.t.toFixed(1), meshd.view.ids, meshd.view.camera.zoom])"
@@ -205,6 +207,7 @@ def test_a_link_holds_the_view_and_a_paused_page_rests(browser: Browser, tmp_pat
         assert np.corrcoef(*pictures)[0, 1] > 0.9
 
 
+@pytest.mark.extended
 def test_a_read_capability_shows_a_daemon_elsewhere(browser: Browser, tmp_path: Path) -> None:
     home, operator = tmp_path / "home", ("--operator", str(tmp_path / "operator"))
     assert meshd("operator", "init", operator[1]).code == 0
@@ -238,6 +241,7 @@ def test_a_read_capability_shows_a_daemon_elsewhere(browser: Browser, tmp_path: 
                 assert page.locator("#why form").count() == forms
 
 
+@pytest.mark.extended
 def test_the_benchmark_page_reports(browser: Browser) -> None:
     with visit(browser, (PAGE.parent / "web/bench.html").as_uri() + "?s=0.3") as page:
         expect(page.locator("pre")).to_contain_text(

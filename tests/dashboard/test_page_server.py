@@ -47,6 +47,7 @@ def test_the_committed_page_is_small_and_built_from_its_source() -> None:
     assert len(gzip.compress(PAGE.read_bytes())) < 300_000
 
 
+@pytest.mark.long
 def test_only_its_own_page_with_a_token_gets_answers(home: Path) -> None:
     page = client(home)
     for headers, status in (
@@ -140,6 +141,7 @@ def test_top_fits_the_screen_with_trouble_first(home: Path) -> None:
     assert len(lines) == 24 and lines[3].split()[:2] == ["lost", "gone"] and "and 84 more" in lines
 
 
+@pytest.mark.long
 def test_top_follows_and_gives_the_terminal_back(home: Path) -> None:
     ours, theirs = pty.openpty()
     settings, shown = termios.tcgetattr(theirs), b""

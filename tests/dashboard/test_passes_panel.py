@@ -31,6 +31,7 @@ def save_late_passes(home: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_late_passes_are_shown_and_only_the_site_with_a_node_is_marked(
     browser: Browser, tmp_path: Path
 ) -> None:

@@ -45,6 +45,7 @@ def ring(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return run(tmp_path_factory.mktemp("ring"), RING)
 
 
+@pytest.mark.extended
 def test_a_run_is_played_with_its_faults(browser: Browser, ring: Path) -> None:
     with (
         serving("sim.cli", "view", str(ring), "--no-open") as address,
@@ -60,6 +61,7 @@ def test_a_run_is_played_with_its_faults(browser: Browser, ring: Path) -> None:
         why.to_contain_text(re.compile(r"10.0ms round trip.*10.00 ms longer"))
 
 
+@pytest.mark.extended
 def test_a_report_plays_by_itself_and_takes_links(browser: Browser, ring: Path) -> None:
     with visit(
         browser, f"{(ring / 'report.html').as_uri()}#t=2026-01-01T12:00:15Z&route=a&route=c"
@@ -72,6 +74,7 @@ def test_a_report_plays_by_itself_and_takes_links(browser: Browser, ring: Path) 
         expect(page).to_have_url(re.compile("node=b"))
 
 
+@pytest.mark.extended
 def test_the_last_of_100_000_shards_can_be_clicked(
     browser: Browser, ring: Path, tmp_path: Path
 ) -> None:
@@ -99,6 +102,7 @@ def test_the_last_of_100_000_shards_can_be_clicked(
         expect(page.locator("#why h2")).to_contain_text("Shard 99999 of")
 
 
+@pytest.mark.extended
 def test_a_run_keeps_its_catalogue(tmp_path: Path) -> None:
     folder = run(tmp_path, CATALOGUE)
     (tmp_path / "sky.tle").unlink()

@@ -12,6 +12,7 @@ from tests.dashboard.browser import daemon, visit, wait
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_problems_are_listed_with_their_age_and_advice(browser: Browser, tmp_path: Path) -> None:
     with daemon(tmp_path / "home", "--name", NAME, "--blobs-max-mb", "4") as address:
         fill(tmp_path / "home", tmp_path)

@@ -23,6 +23,7 @@ def green_pixels(page: Page) -> int:
     return int((np.abs(np.asarray(picture, int) - (0x59, 0xE0, 0xAE)).max(axis=-1) < 25).sum())
 
 
+@pytest.mark.extended
 def test_page_draws_a_region_and_says_when_a_job_starts(browser: Browser, tmp_path: Path) -> None:
     # This satellite reaches London at 00:14:58.
     orbit = ("--constellation", "iridium", "--satellite", "iridium-4-1", "--allow-command")

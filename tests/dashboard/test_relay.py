@@ -51,6 +51,7 @@ def proxied(app: Starlette, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.C
         thread.join()
 
 
+@pytest.mark.long
 def test_the_proxy_relays_each_body_before_it_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     received = bytearray()
     was_read = threading.Event()
@@ -87,6 +88,7 @@ def test_the_proxy_relays_each_body_before_it_has_ended(monkeypatch: pytest.Monk
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_result_is_read_only_as_fast_as_the_browser_takes_it(tmp_path: Path) -> None:
     job = tmp_path / "job.toml"
     job.write_text('command = ["head", "-c", "15000000", "/dev/zero"]\nshards = 3')

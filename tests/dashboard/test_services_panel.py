@@ -15,6 +15,7 @@ from tests.dashboard.browser import daemon, visit
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_model_is_shown_as_it_moves(browser: Browser, tmp_path: Path) -> None:
     a, b = tmp_path / "a", tmp_path / "b"
     with daemon(a, "--name", "a") as address, visit(browser, address) as page:

@@ -20,6 +20,7 @@ from tests.cli.conftest import meshd
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 def test_the_demo_delivers_its_job_over_a_repaired_path() -> None:
     results: list[MillionFacts] = []
     demo = Demo(lambda line: None)

@@ -10,6 +10,7 @@ from protocols.errors import MeshError, NotFound
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(region, "HANDOVERS", 1)
     lines: list[str] = []
@@ -20,6 +21,7 @@ def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_each_failure_is_one_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(NotFound):
         trio.run(region.region_demo, "Londn", lambda line: None)

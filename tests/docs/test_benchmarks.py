@@ -33,6 +33,7 @@ def test_a_table_is_shown_and_written_between_its_marks(tmp_path: Path) -> None:
         write_section("wire", "a machine", "", page)
 
 
+@pytest.mark.long
 def test_the_peak_memory_of_a_process_leaves_out_that_of_the_benchmark() -> None:
     ballast = b"x" * 200_000_000
     run = measure_process("-c", "print(len(b'x' * 50_000_000), end='')")

@@ -118,6 +118,7 @@ def test_targets_and_variables_of_make_exist() -> None:
     assert {word for use in uses for word in use if word} - set(known) == set()
 
 
+@pytest.mark.long
 def test_nothing_says_to_install_by_the_bare_name() -> None:
     """It is another project's on the package index."""
     sources = [path for name in ("meshd", "sim") for path in (ROOT / name).rglob("*.py")]

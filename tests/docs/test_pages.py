@@ -32,6 +32,7 @@ def test_files_that_a_page_names_exist(name: str) -> None:
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in names() if name.startswith("docs/design/")])
 def test_classes_that_a_design_page_names_exist(name: str) -> None:
     named = re.findall(r"`((?:[A-Z][a-z0-9]+){2,})`", text_of(ROOT / name))

@@ -19,16 +19,19 @@ EXPLAINED = [code for codes in CODES.values() for code in codes]
 """The error codes that the errors page lists, including any duplicates."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", PAGES)
 def test_page_is_what_the_code_says(name: str) -> None:
     assert (REFERENCE / name).read_text(encoding="utf-8") == PAGES[name](), "run: make docs"
 
 
+@pytest.mark.long
 def test_every_code_of_an_error_is_explained_once() -> None:
     assert sorted(raised_codes() - set(EXPLAINED)) == []
     assert len(EXPLAINED) == len(set(EXPLAINED))
 
 
+@pytest.mark.long
 def test_every_explained_code_is_in_the_source() -> None:
     source = "\n".join(_sources())
     refusals = {limit.refusal for limits in LIMITS.values() for limit in limits if limit.refusal}

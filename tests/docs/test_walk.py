@@ -26,17 +26,20 @@ from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 
 PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
-MARKS = {
-    "docs/guide/routes.md": [pytest.mark.extended],
-    "docs/guide/sky.md": [pytest.mark.extended],
-    "docs/research/own-algorithms.md": [pytest.mark.extended],
-    "docs/research/paper.md": [pytest.mark.extended],
-    "docs/simulation/drivers.md": [pytest.mark.extended, pytest.mark.alone],
-    "docs/simulation/emulator.md": [pytest.mark.extended, pytest.mark.alone],
-    "docs/simulation/faults.md": [pytest.mark.extended],
-    "docs/simulation/scenarios.md": [pytest.mark.extended],
-}
-"""The pages that take about a minute. Real daemons fall behind unless they run alone."""
+IN_CI = (
+    "README.md",
+    "docs/design/million.md",
+    "docs/guide/conjunctions.md",
+    "docs/guide/usage.md",
+    "docs/reference/bookings.md",
+    "docs/reference/constellations.md",
+    "docs/reference/histories.md",
+    "docs/research/spacecraft.md",
+    "docs/simulation/million.md",
+)
+"""The pages that CI follows: the README, and those that take a few seconds."""
+ALONE = ("docs/quickstart.md", "docs/simulation/drivers.md", "docs/simulation/emulator.md")
+"""The pages whose real daemons fall behind unless they run alone."""
 ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(
     r"cat |python (?!-m meshd.examples.diloco|/tmp/mesh/primes.py)"
@@ -49,8 +52,14 @@ INHERITED = ("PYTHONPATH", "NUMBA_CACHE_DIR")
 """The only variables of the tests that the reader gets. They select the source and the cache."""
 
 
+def tiered(page: str):
+    """Return a page as a parameter, with the marks of its tier."""
+    marks = [] if page in IN_CI else [pytest.mark.extended]
+    return pytest.param(page, marks=[*marks, pytest.mark.alone] if page in ALONE else marks)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(page, ())) for page in PAGES])
+@pytest.mark.parametrize("page", [tiered(page) for page in PAGES])
 def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     blocks = [block for block in BLOCKS if block.page == page]
     emulates = any("meshsim emulate" in each.text and not each.not_run for each in blocks)
@@ -62,6 +71,7 @@ def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPa
     assert faults_of(blocks, tmp_path_factory.mktemp("r")) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("console", "fault"),
     [

@@ -187,6 +187,7 @@ def test_a_dish_sends_its_backlog_at_the_rate_of_each_tick_and_none_in_an_outage
     assert Flow(planner, CITIES, [0] * 400).arrived_s == about(kept_s + light_s + 0.01, 1e-3)
 
 
+@pytest.mark.long
 def test_a_backlog_drains_at_the_rate_that_rain_leaves_in_each_second() -> None:
     rules = {"rate": "200kbps", "rain": ["London=20"]}
     planner = planner_of(IRIDIUM, constellation="starlink-1", emulator=rules)

@@ -92,6 +92,7 @@ def start_emulation(words: list[str], folder: Path) -> subprocess.Popen[str]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path: Path) -> None:
     by_other_name = "getent hosts bombay >/dev/null && hostname"
     words = ["--on", "Mumbai", by_other_name, "--on", "Rome", r"printf 'a\nb'; exit 3"]
@@ -103,6 +104,7 @@ def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_slow_dns_query_does_not_start_the_next_program(tmp_path: Path) -> None:
     query = "bash -c 'exec 3<>/dev/udp/_gateway/53; sleep 1; echo resolved >state'"
     words = ["--on", "Mumbai", query, "--on", "Rome", "cat state"]

@@ -192,6 +192,7 @@ def test_site_cannot_send_with_the_address_of_another():
     assert bench.network.links.drops == {"invalid": 1}
 
 
+@pytest.mark.long
 def test_no_bytes_raise_an_exception():
     rng = Random(1)
     bench = Bench(route(0, 7, 1), route(0, 7, 5), route(5, 7, 0), Route(0, 2, 0, MINUTE, ()))

@@ -81,6 +81,7 @@ def test_a_damaged_xz_file_is_refused(ending: bytes, tmp_path: Path) -> None:
         read_link_trace(tmp_path)
 
 
+@pytest.mark.long
 @outside_data.needs("data/leocc/capacity.txt*", "data/leocc/delay.txt*")
 def test_the_recording_of_starlink_keeps_every_packet() -> None:
     trace = read_link_trace(LEOCC)

@@ -92,6 +92,7 @@ def test_training_stops_when_there_is_no_quorum(monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_weights_survive_a_lost_worker_and_a_restarted_script(tmp_path):
     checkpoint = tmp_path / "diloco.npz"
     with line(tmp_path, 2, "--allow-command", "--slots=2") as daemons:

@@ -42,6 +42,7 @@ def theirs(paths: list[Path]) -> list[str]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_labels_of_this_repository_are_magikas() -> None:
     root = Path(meshd.__file__).parent.parent
     paths = [*file_types.files_below(root / "protocols"), *file_types.files_below(DIGITS)]
@@ -62,6 +63,7 @@ PIECES = st.lists(st.binary(max_size=40) | TEXTS | st.just(b" \n\t" * 900), max_
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(PIECES, min_size=1, max_size=4), st.sampled_from([1, 7, 300]))
 def test_labels_of_any_bytes_are_magikas(tmp_path: Path, files: list[list[bytes]], n: int) -> None:

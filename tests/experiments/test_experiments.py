@@ -10,6 +10,7 @@ import pytest
 from tests.experiments.expectations import unmet
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["letters", "partition-and-heal"])
 def test_an_experiment_does_as_it_says(name: str):
     assert unmet(name) == ()

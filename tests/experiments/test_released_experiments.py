@@ -30,6 +30,7 @@ def test_each_release_has_all_its_scripts() -> None:
     assert counts == {"0.1.0": 12, "0.2.0": 12, "0.3.0": 13, "0.4.0": 14}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", SCRIPTS, ids=script_id)
 def test_a_script_of_a_release_is_loaded(path: Path) -> None:
     assert open_scenario(str(path)).scenario.script == path.name
@@ -37,6 +38,7 @@ def test_a_script_of_a_release_is_loaded(path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("path", scripts_named("leader-lost"), ids=script_id)
 def test_a_script_of_a_release_takes_the_same_way(path: Path) -> None:
     """The quickest of them, some seconds."""

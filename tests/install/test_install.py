@@ -56,6 +56,7 @@ def check_commands(commands: Path, folder: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_make_install_replaces_the_old_distribution_and_runs_a_job(
     sources: Path, tmp_path: Path
 ) -> None:

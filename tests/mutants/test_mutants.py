@@ -20,12 +20,14 @@ def all_stored(folder=SCENARIOS):
     return {path.stem: StoredScenario.from_file(path) for path in sorted(folder.glob("*.toml"))}
 
 
+@pytest.mark.long
 def test_every_planted_bug_has_one_stored_scenario():
     caught = [name for stored in all_stored().values() for name in stored.catches]
     assert sorted(caught) == sorted(MUTANTS)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_planted_bugs_are_caught():
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
         survivors = [catch.mutant for catch in pool.map(hunt_stored, MUTANTS) if catch.by is None]

@@ -212,6 +212,7 @@ ODD_ROWS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("key", "value"), [*ODD_ROWS, ("later", b"\xc1")])
 def test_a_guardian_stores_no_row_that_it_cannot_read(
     key: str, value: bytes, monkeypatch: pytest.MonkeyPatch
@@ -232,6 +233,7 @@ def test_a_guardian_stores_no_row_that_it_cannot_read(
     assert (is_kept, codes) == ((True, []) if key == "later" else (False, ["bad-row"]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("key", "value"), ODD_ROWS)
 def test_an_odd_row_on_disk_is_set_aside_and_its_job_goes_on(key: str, value: bytes) -> None:
     world = line()
@@ -246,6 +248,7 @@ def test_an_odd_row_on_disk_is_set_aside_and_its_job_goes_on(key: str, value: by
     assert world.job(job).row.status is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_a_node_starts_from_a_store_whose_every_row_is_garbage() -> None:
     world = busy_world(SEED)
     world.run_for(6 * SECOND)

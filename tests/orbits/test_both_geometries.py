@@ -194,6 +194,7 @@ def test_shards_spread_over_orbital_planes(isl: str) -> None:
     assert Counter(site // SLOTS for site in sites) == {0: 1, 1: 1, 2: 1}
 
 
+@pytest.mark.long
 @both_geometries
 def test_guardians_are_in_other_planes_and_not_on_the_ground(isl: str) -> None:
     above = geometry_of(isl).peers_of(LONDON, START + 5 * SECOND)[0]

@@ -134,6 +134,7 @@ def dark_minutes(height_km: float, node_hour: int) -> FloatArray:
     return np.asarray(dark * 2 * math.pi / rate / 60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("height", "days", "longest_min", "sunlit"),
     # Computed with SGP4 and the Sun of Skyfield for 2026, node at 18:00.
@@ -155,6 +156,7 @@ def test_the_eclipse_seasons_of_dawn_dusk_orbits(
     assert 1 - dark.mean() / period_min == pytest.approx(sunlit, abs=6e-4)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("height", [500, 650, 1000])
 def test_a_dawn_or_a_dusk_shell_is_always_in_sunlight(height: int) -> None:
     dawn = dark_minutes(height, 6)

@@ -45,6 +45,7 @@ JOBS_APART_NS = 200 * MILLISECOND
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.long
+@pytest.mark.extended
 def test_heap_and_full_drivers_decide_alike(seed: int) -> None:
     scenario = scene(seed)
     outcomes = both(scenario, seed)

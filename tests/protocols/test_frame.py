@@ -39,6 +39,7 @@ def test_any_cut_gives_the_same_frames(frames: list[bytes], positions: list[int]
     assert decode(cut(data, positions)) == (frames, "ok")
 
 
+@pytest.mark.long
 @given(payloads, st.binary(max_size=400), st.lists(st.integers(min_value=0), max_size=30))
 def test_any_cut_of_random_data_ends_the_same(
     frames: list[bytes], tail: bytes, positions: list[int]

@@ -59,6 +59,7 @@ def flow_cost(plan: ContactPlan, ends: tuple[int, int], k: int, disjoint: str) -
         return None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("disjoint", ["nodes", "links"])
 def test_disjoint_routes_have_the_least_total_delay(starlink: ContactPlan, disjoint: str) -> None:
     ends = starlink.index_of("London"), starlink.index_of("New York")

@@ -135,6 +135,7 @@ def test_lasers_that_geometry_forbids(policy: LinkPolicy, why: str) -> None:
     assert reason is not None and re.match(why, reason), reason
 
 
+@pytest.mark.long
 def test_reasons_of_the_policy() -> None:
     sky = sky_from_preset("starlink-1", CITIES)
     grid = policy_for(sky)

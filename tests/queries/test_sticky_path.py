@@ -26,6 +26,7 @@ def best() -> Timeline:
     return timeline_of(plan, ends, (T0, T0 + 15 * MINUTE))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bound", [0.0, 0.05, 0.2])
 def test_a_sticky_path_is_open_and_never_longer_than_the_bound(
     best: Timeline, bound: float

@@ -136,6 +136,7 @@ def hypatia_timeline(plans: dict[str, ContactPlan], golden: Golden) -> Timeline:
     return timeline_of(plan, (a, b), (plan.start, plan.end)).on_grid(STEP)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("golden", GOLDEN, ids=lambda g: f"{g.source}-{g.target}")
 def test_paths_change_in_the_same_tenth_of_a_second_as_hypatias(
     hypatia: dict[str, ContactPlan], golden: Golden
@@ -241,6 +242,7 @@ def sky_timeline(name: str, objective: Objective = DELAY) -> Timeline:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name != "iridium")) for name in SKIES]
 )
@@ -314,6 +316,7 @@ def moving_plans(draw: st.DrawFn) -> ContactPlan:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=60)
 @given(moving_plans(), st.sampled_from([DELAY, HOPS, ENERGY]), st.integers(0, 2**32))
 @pytest.mark.parametrize("pruned_from", [0, 10**9], ids=["pruned", "whole"])
@@ -353,6 +356,7 @@ def still_plans(draw: st.DrawFn) -> ContactPlan:
     return plan_from_contacts(kinds, contacts, light_time_ns, (0, 130))
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(still_plans())
 def test_without_motion_paths_change_at_contacts_only(plan: ContactPlan) -> None:

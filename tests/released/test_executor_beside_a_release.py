@@ -27,6 +27,7 @@ with Mesh().executor(1) as pool:
 """A program that uses calls, a pause and a stored value."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", since("0.3.0"))
 @pytest.mark.parametrize("is_daemon_released", [False, True])
 def test_a_program_uses_the_daemon_of_the_other_release(
@@ -55,6 +56,7 @@ with Mesh().executor(1) as pool:
 """A program whose call needs a setting and saves a file."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", since("0.4.0"))
 def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path, version: str) -> None:
     folder = tmp_path / "script"

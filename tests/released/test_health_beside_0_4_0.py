@@ -15,6 +15,7 @@ from tests.released.mixed_mesh import MixedMesh
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 def test_a_report_crosses_an_old_relay_and_its_rows_do_not_stop_an_old_release(
     tmp_path: Path,
 ) -> None:

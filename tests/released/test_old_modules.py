@@ -21,6 +21,7 @@ def python(*words: str) -> str:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("listed", LISTS, ids=lambda path: path.parent.name)
 def test_every_module_of_a_release_imports_and_none_runs_twice(listed: Path):
     names = [name for name in listed.read_text().split() if not name.endswith("__main__")]

@@ -38,6 +38,7 @@ def test_every_offered_name_is_a_plain_import() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.long
 def test_the_next_release_freezes_what_is_shown_and_handed_over() -> None:
     lines = [line for line in surface() if line.startswith("python ")]
     assert {line.partition("(")[0] for line in lines} >= {

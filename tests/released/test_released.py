@@ -65,6 +65,7 @@ def test_every_release_is_frozen() -> None:
     assert installed_version() in frozen or ".dev" in installed_version()
 
 
+@pytest.mark.long
 def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> None:
     promised = (release / "surface.txt").read_text(encoding="utf-8").splitlines()
     assert len(promised) > 1_000
@@ -73,6 +74,7 @@ def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> N
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_run_is_read_and_drawn_again(release: Path, tmp_path: Path) -> None:
     for folder in ("run", "sweep"):
         page = tmp_path / f"{folder}.html"
@@ -89,6 +91,7 @@ def test_a_trace_is_read(release: Path) -> None:
     assert {"<Woke", "<FrameReceived", ">SendFrame", ">Persist", ">RunShard"} <= kinds
 
 
+@pytest.mark.long
 def test_a_saved_plan_is_the_plan_of_today(release: Path) -> None:
     sky = ["--constellation", "S:1400:86.4:24/3/1", "--from", "2026-01-01T00:00:00Z"]
     words = ["topology", *sky, "--for", "20m", "--against", str(release / "plan"), "--json"]
@@ -108,6 +111,7 @@ def test_a_continued_sweep_repeats_the_runs_of_another_release(release: Path, tm
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("frozen", OWN_ALGORITHMS, ids=lambda path: path.parent.name)
 def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(frozen, tmp_path / "own"))

@@ -56,6 +56,7 @@ def mesh(tmp_path: Path) -> Iterator[ClosedMesh]:
         assert "bad-message" not in mesh.logs()
 
 
+@pytest.mark.extended
 def test_a_renewal_passes_an_old_relay_a_gap_and_restarts_but_no_revocation(
     mesh: ClosedMesh,
 ) -> None:
@@ -91,6 +92,7 @@ def test_a_renewal_passes_an_old_relay_a_gap_and_restarts_but_no_revocation(
     assert mesh.ends("ground") == row["renewal"]["not_after"]
 
 
+@pytest.mark.extended
 def test_a_node_whose_certificate_has_expired_starts_and_is_renewed_by_name(
     mesh: ClosedMesh,
 ) -> None:

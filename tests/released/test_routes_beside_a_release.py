@@ -48,6 +48,7 @@ def _decisions(tree: Path, program: str, *rules: str) -> object:
     return json.loads(run.stdout)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", since("0.3.0"))
 def test_both_releases_choose_the_same_links_and_next_hops(version: str) -> None:
     """Relays that decide alike cannot form a loop that one release alone would not form."""

@@ -91,6 +91,7 @@ def test_a_mesh_is_upgraded_node_by_node_and_back_while_it_works(mesh: MixedMesh
     assert sorted(letters) == list(jobs.items())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_blobs_cross_and_the_other_release_takes_a_job_over(
     mesh: MixedMesh, released: bool
@@ -106,6 +107,7 @@ def test_blobs_cross_and_the_other_release_takes_a_job_over(
     assert "taken-over" in mesh.logs()
 
 
+@pytest.mark.extended
 def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
     names = ring(mesh, [True, False, False])
     (mesh.folder / "x").write_text("x")
@@ -122,6 +124,7 @@ def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
         assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
 
 
+@pytest.mark.extended
 @since_0_4_0
 @pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, released: bool) -> None:
@@ -190,6 +193,7 @@ def test_a_job_completes_under_a_fast_clock(mesh: MixedMesh, releases: list[bool
     assert mesh[first].result("fast") == [b"0\n", b"1\n", b"2\n"]
 
 
+@pytest.mark.extended
 @only_0_2_0
 def test_files_in_out_arrive_or_are_reported_as_lost(mesh: MixedMesh) -> None:
     old, new, other = ring(mesh, [True, False, False])
@@ -370,6 +374,7 @@ def test_language_models_pass_between_the_releases(mesh: MixedMesh, tmp_path: Pa
         ask("new", "d")
 
 
+@pytest.mark.extended
 @only_0_2_0
 @pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_a_model_is_served_on_a_daemon_of_the_other_release(mesh: MixedMesh, released: bool):

@@ -47,17 +47,20 @@ def write_pings(name: str, rtt_ms: float, day: int = 0) -> None:
     Path(name).write_text("time,rtt\n" + "".join(rows))
 
 
+@pytest.mark.long
 def test_a_site_or_day_is_predicted_without_any_of_its_own_data() -> None:
     cases = [case_of("a", "1", 10, 20), case_of("a", "2", 10, 22), case_of("b", "1", 40, 50)]
     assert predictions(cases, "site")[:2] == [(60, 90), (60, 90)]
     assert predictions(cases, "day") == [(32, 32), (30, 30), (62, 32)]
 
 
+@pytest.mark.long
 def test_neither_model_nor_baseline_learns_from_a_wrong_path() -> None:
     cases = [case_of("a", "1", 10, 20), case_of("b", "1", 20, 25), case_of("c", "1", 90, 0, 0.5)]
     assert predictions(cases, "site")[0] == (35, 45)
 
 
+@pytest.mark.long
 def test_a_given_profile_is_tested_away_from_home_and_gets_the_range_of_its_errors() -> None:
     cases = [case_of("a", "1", 10, 90), case_of("b", "1", 10, 10), case_of("c", "1", 10, 50)]
     findings, profile = cross_validate(cases, AccessProfile(30), "a", 1)

@@ -156,6 +156,7 @@ def test_path_and_terminals_add_the_profile_once(meshsim: Callable[..., Any]) ->
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @outside_data.needs(
     "data/measured/mmsys24-seattle-first-6000.txt",
     "data/leocc/capacity.txt*",

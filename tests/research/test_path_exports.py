@@ -70,6 +70,7 @@ def test_nodes_over_a_trace_have_the_round_trips_of_nodes_over_its_sky(iridium: 
     assert summary["correlation"] > 0.96 and summary["off_median_ms"] < 0.05
 
 
+@pytest.mark.long
 def test_pings_of_another_path_fail_the_readback(meshsim: Callable[..., Any]) -> None:
     meshsim("path", "London", "Sydney", *IRIDIUM, "--for", "20s", "--format", "ns3", "--out", "p")
     rtt_ms = 2 * read_trace(Path("p/trace.csv")).delay_ms

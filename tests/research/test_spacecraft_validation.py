@@ -38,6 +38,7 @@ def write_run(path, load_w):
     return str(path)
 
 
+@pytest.mark.long
 def test_a_fit_recovers_two_coupled_bodies_and_beats_a_single_one(meshsim, tmp_path):
     files = [write_run(tmp_path / f"{watts}.csv", watts) for watts in (5, 10, 20)]
     found = meshsim("validate", *files, "--craft", "cubesat", "--fit", "mine.toml", "--no-out")

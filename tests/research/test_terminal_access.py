@@ -32,6 +32,7 @@ def sines(study: Study, where: Any, at: int) -> np.ndarray:
     return np.einsum("tsx,tx->ts", lines, where.up) / np.linalg.norm(lines, axis=2)
 
 
+@pytest.mark.long
 def test_each_takes_the_highest_of_all_that_last_the_slot(kuiper: Study) -> None:
     fleet = fleet_of([], 1_200, 300, kuiper.start, seed=3)
     _, state, _ = slots_of(kuiper, fleet, AccessModel(POLICIES["highest"], slot_ns=60 * SECOND))
@@ -187,6 +188,7 @@ def test_the_obstruction_map_of_a_terminal_is_not_ignored(meshsim: Callable[...,
     assert "cannot have an obstruction map" in meshsim(*words, code=2)
 
 
+@pytest.mark.long
 def test_the_command_takes_a_track_and_a_policy_of_the_users(meshsim: Callable[..., Any]) -> None:
     Path("ship.gpx").write_text(GPX.replace("2026-01-01", "2026-03-01"))
     Path("mine.py").write_text("near = lambda view: -view.range_km\nwrong = lambda view: 1\n")

@@ -210,6 +210,7 @@ def test_the_command_says_what_is_wrong(
     assert expected in meshsim("traffic", *IRIDIUM, *words, code=2)
 
 
+@pytest.mark.long
 def test_flows_and_traces_follow_the_users_routing_rule(
     iridium: Study, meshsim: Callable[..., Any]
 ) -> None:

@@ -103,6 +103,7 @@ def check_schedule(study: Study, findings: Findings) -> None:
     assert max(table["finish_s"]) == pytest.approx(summary["duration_s"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40))]
 )
@@ -124,6 +125,7 @@ def test_random_plans_end_as_early_as_the_maximum_flow_over_time(tmp_path: Path,
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("constellation", "rules", "ends", "size_tb", "paths"),
     [
@@ -175,6 +177,7 @@ def test_extrapolation_is_marked_and_close_to_the_whole_schedule() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("mbps", "light_ms"), [([40] * 4, 10), ([10_000] * 2, 25)])
 def test_the_daemons_estimate_is_a_little_faster_than_simulated_nodes(
     tmp_path: Path, mbps: list[int], light_ms: int
@@ -208,6 +211,7 @@ def test_relays_carry_data_that_daemons_could_not_fetch(
         assert [int(row["bytes"]) for row in csv.DictReader(file)] == [40 * 10**6] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("contacts", "paths", "kind", "site"),
     [

@@ -258,6 +258,7 @@ def check_against_plain(
         assert tree.hops(vertex) == expected.hops(vertex)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size_bytes", [0, 3_000_000_000])
 def test_kernels_agree_with_the_plain_search_on_a_constellation(size_bytes: int) -> None:
     sky = sky_from_preset("D:550:53:240/12/5", CITIES)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,6 +39,7 @@ def sites(binding: NodeIndex) -> dict[int, NodeId]:
     return {v: name for v, name in binding.node.items() if v < PLAN.n_sites}
 
 
+@pytest.mark.long
 @given(MEMBERS, MEMBERS, st.lists(st.sampled_from("AXYZ")))
 def test_an_index_over_a_roster_equals_an_index_of_all_members(
     listed: dict[str, tuple[str, int]], received: dict[str, tuple[str, int]], named: list[str]
@@ -78,6 +80,7 @@ STATEMENTS = st.tuples(
 """Strategy for one presence statement, as (node, claimed site, time)."""
 
 
+@pytest.mark.long
 @given(st.lists(STATEMENTS), MEMBERS, st.lists(STATEMENTS))
 def test_the_index_after_every_statement_equals_one_built_anew(
     before: list[tuple[str, str, int]],

@@ -31,6 +31,7 @@ START = "2025-09-23T07:00:00Z"
 """Start of the predictions, close to the epoch of the test catalogue."""
 
 
+@pytest.mark.long
 def test_a_week_of_passes_over_an_own_antenna_is_skyfields(tmp_path: Path) -> None:
     (tmp_path / "one.tle").write_text("".join(LINES[:3]))
     sky = "--catalog", str(tmp_path / "one.tle"), "--link", "age_margin=false"

@@ -123,6 +123,7 @@ def test_the_warm_up_leaves_no_kernel_out() -> None:
     assert cache.is_warm() and entry_points() <= cache.cached_kernels()
 
 
+@pytest.mark.long
 def test_an_inner_kernel_is_linked_into_a_cached_one_and_never_called_from_python() -> None:
     """The cache holds no machine code for such a call, so it would wait for the compiler."""
     reached = (each for name in entry_points() for each in reachable(kernels._KERNELS[name]))
@@ -210,5 +211,6 @@ print(plain == paths(), sum(map(bool, plain)) > 1000)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_standing_links_are_searched_without_numba_and_as_by_the_kernel() -> None:
     assert run_python(ROOT, WITHOUT_A_SKY).split() == ["False", "True", "True"]

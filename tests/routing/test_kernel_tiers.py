@@ -100,6 +100,7 @@ def use_lattice() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_interpreted_kernel_gives_the_bits_of_its_machine_code(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

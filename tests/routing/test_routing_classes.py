@@ -141,6 +141,7 @@ class Vector:
 """Source of a class that learns its distance from Tokyo from announcements alone."""
 
 
+@pytest.mark.long
 def test_a_graded_class_keeps_what_it_has_learned(tmp_path: Path) -> None:
     helper = "class Helper:\n def __init__(s, weights): ...\n def __call__(s, view, a, b): ...\n"
     (tmp_path / "vector.py").write_text(DISTANCE_VECTOR + helper)  # The helper is not graded.
@@ -178,6 +179,7 @@ link = {routing = "turns.py:Turns"}
 """A scenario with two equal paths, whose source restarts after an odd number of packets."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("driver", "mode"), [("heap", "packets"), ("heap", "full"), ("full", "full")]
 )

@@ -186,6 +186,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(ERRORS, st.lists(STEPS, max_size=12))
 def test_no_history_makes_a_stamp_look_older_than_it_is(first_ns: Duration, steps: list) -> None:
     computer = Computer(first_ns)

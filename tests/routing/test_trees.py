@@ -92,6 +92,7 @@ def check_tree(plan: ContactPlan, source: int, at: int) -> None:
     assert {site: labels[site] for site in reached} == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SKIES)
 def test_trees_of_a_constellation(name: str) -> None:
     plan = plan_of(name)

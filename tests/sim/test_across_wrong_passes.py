@@ -78,6 +78,7 @@ def pass_that_carries(windows: Windows, since_s: int, seconds: int) -> tuple[int
 # --- blobs and the sink -------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @each_case
 def test_an_input_goes_up_over_several_passes(error: str, length_s: int) -> None:
     """The input needs the last 5 s of the first pass and 15 s more. Its run takes a second."""
@@ -90,6 +91,7 @@ def test_an_input_goes_up_over_several_passes(error: str, length_s: int) -> None
     assert setbacks(world, job) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("error", "length_s", "on", "sink"),
     [*((*case, "s", "g") for case in CASES), *((*case, "g", "s") for case in HARD_CASES)],
@@ -107,6 +109,7 @@ def test_a_result_reaches_its_sink_over_several_passes(
     assert setbacks(world, job) == []
 
 
+@pytest.mark.long
 def test_an_input_outlasts_two_lost_passes_after_which_the_station_is_gone() -> None:
     predicted = passes(40)
     actual = [predicted[0], *predicted[3:]]
@@ -149,6 +152,7 @@ def test_a_destroyed_sink_is_replaced_after_two_passes() -> None:
 # --- messages -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @each_case
 def test_a_standing_job_and_a_letter_use_the_first_seconds_of_a_pass(
     error: str, length_s: int
@@ -226,6 +230,7 @@ def test_a_satellite_carries_a_piece_to_a_station_whose_pass_is_late() -> None:
 # --- services -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("lost", "runs"), [(0, 2), (1, 2), (2, 3)])
 def test_each_turn_of_a_service_has_one_state(lost: int, runs: int) -> None:
     """A turn ends in each gap. Only a satellite that is gone loses its turn, which is not adopted.

@@ -45,6 +45,7 @@ def hash_only_small_files(data: RepeatedBytes) -> str:
     return cid_of(data[:])
 
 
+@pytest.mark.long
 def test_a_changed_piece_of_an_unhashed_file_is_detected():
     size = HASHED_BYTES_MAX + 8
     cid = MemoryBlobStore().put(modelled_bytes(b"abcdefgh", size, hashed_max=0))
@@ -52,6 +53,7 @@ def test_a_changed_piece_of_an_unhashed_file_is_detected():
         assert MemoryBlobStore().write(cid, 0, RepeatedBytes(pattern, size), size) == code
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_shard_goes_to_the_node_that_is_large_enough(tmp_path: Path, driver: Any):
     hardware = [{"nodes": "b", "slots": 2, "memory_mb": 900}, {"nodes": "*b", "speed": 0.25}]

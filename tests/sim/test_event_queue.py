@@ -58,6 +58,7 @@ def order(queue: EventQueue, plan: list[tuple[int, list[int]]], stops: list[int]
     return out
 
 
+@pytest.mark.long
 @given(PLANS, STOPS)
 def test_both_queues_give_the_same_order(
     plan: list[tuple[int, list[int]]], stops: list[int]
@@ -85,6 +86,7 @@ def test_what_is_pushed_at_the_present_instant_comes_behind_what_stands_there(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_trace_does_not_depend_on_the_queue() -> None:
     seen = set()
     for kind in (HeapQueue, CalendarQueue):

@@ -94,6 +94,7 @@ def test_one_beacon_lasts_through_the_night_and_the_recharge(roster) -> None:
     assert world.node("b").scheduler.next_deadline() is None
 
 
+@pytest.mark.long
 def test_placement_avoids_a_silent_node_whose_battery_cannot_carry_a_shard() -> None:
     world = started(line(charge=0.8), 20 * MINUTE)
     assert latest(world).issued_at < MINUTE

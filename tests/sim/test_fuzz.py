@@ -41,6 +41,7 @@ def test_every_promise_holds_in_drawn_meshes():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_drawn_scenario_reads_back_as_it_was_written():
     for seed in range(100):
         scenario = generate_scenario(seed).scenario
@@ -48,12 +49,14 @@ def test_every_drawn_scenario_reads_back_as_it_was_written():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_fault_is_drawn_by_some_seed():
     drawn = set().union(*(generate_scenario(seed).faults for seed in range(100)))
     assert drawn == set(FAULT_KINDS)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_seed_draws_and_runs_the_same_again():
     assert generate_scenario(5) == generate_scenario(5)
     assert run_seed(5) == run_seed(5)

@@ -60,6 +60,7 @@ def running_sites(world: World, names: list[str]) -> list[int]:
     return [n for n, shards in enumerate(held) if any(s.state is RunState.RUNNING for s in shards)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("returns", [False, True])
 def test_an_unsplit_job_replaces_a_far_sink_only_if_it_stays_silent(
     monkeypatch: pytest.MonkeyPatch, returns: bool

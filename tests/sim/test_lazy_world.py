@@ -161,6 +161,7 @@ def test_aggregators_get_the_same_tallies_from_arrays_as_from_real_roll_calls() 
     assert tallies[0] == tallies[1] and sum(tally.free for tally in tallies[0]) == 89
 
 
+@pytest.mark.extended
 def test_a_small_version_of_the_filing_experiment_does_as_it_says() -> None:
     document = open_scenario("filing-1m")
     changes = [

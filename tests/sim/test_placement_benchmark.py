@@ -62,6 +62,7 @@ def test_a_transfer_does_not_occupy_a_link_before_it_reaches_it() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_third_of_all_satellites_are_in_the_dark_and_work_from_batteries() -> None:
     night = replace(SMALL, crafts=True, night=True)
     lights = lights_of(night, snapshot_of(3))

@@ -188,6 +188,7 @@ def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_sta
     assert not any(file.name in key for key in world.host(name).rows)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", [FIRST_COPY, SECOND_COPY])
 def test_a_later_job_survives_the_loss_of_either_holder(lost):
     world = mesh()
@@ -307,6 +308,7 @@ def test_a_second_copy_has_all_of_300_files(monkeypatch):
     assert_settled(world)
 
 
+@pytest.mark.long
 @pytest.mark.extended
 def test_a_far_node_of_a_lattice_publishes_two_copies():
     world, names = lattice_mesh(RINGS)

@@ -123,6 +123,7 @@ def test_a_result_is_announced_in_the_first_contact_with_its_sink():
     assert view.row.status is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_a_holder_whose_lease_went_to_another_is_told_so():
     """Guard against a stale holder keeping its shard and resending Finished every 2 s for 600 s."""
     world = cabled("ab", "bc")
@@ -265,6 +266,7 @@ def test_a_shard_that_is_released_before_it_begins_never_does():
     assert world.host("a").runs == {}
 
 
+@pytest.mark.long
 def test_a_node_whose_workers_crash_at_once_fails_no_job(monkeypatch: pytest.MonkeyPatch):
     """Guard against a crashing node, idle again after 2 ms, getting the same shard three times."""
     run = HostWorkers.run
@@ -307,6 +309,7 @@ def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     """Guard against a release, held back by a commit, that removes a blob in renewed use."""
     assert violation_in("blob-claimed-during-commit") == ""
@@ -348,11 +351,13 @@ def test_a_lease_ends_soon_after_the_link_to_its_holder_has_recovered():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_delayed_message_does_not_bring_a_stopped_model_back():
     assert violation_in("stopped-model-delayed-message") == ""
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
     assert violation_in("suspect-whose-outage-begins") == ""
 
@@ -371,6 +376,7 @@ def test_a_simulated_shard_may_run_for_hours():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_packet_for_a_destroyed_node_may_expire_as_the_run_ends():
     """Guard against taking the report of that loss for a packet that stays in custody."""
     assert violation_in("expiry-at-the-end") == ""
@@ -380,6 +386,7 @@ def test_a_shard_that_is_stopped_as_it_is_started_does_not_run():
     assert violation_in("shard-that-ends-after-its-job") == ""
 
 
+@pytest.mark.long
 def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardians(monkeypatch):
     """Guard against renewing forever with a destroyed node, beyond the reach of suspicions."""
     monkeypatch.setattr(ShardRunner, "on_verdict", lambda *_: [])
@@ -395,6 +402,7 @@ def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardian
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_hello_in_flight_at_the_end_of_a_contact_does_not_prolong_it():
     """Guard against packets that are sent on a link whose handshake ended after its contact."""
     assert violation_in("handshake-after-the-contact") == ""

@@ -56,6 +56,7 @@ def events_in(data: bytes) -> list[RecordedEvent]:
     return [entry for entry in read(data) if isinstance(entry, RecordedEvent)]
 
 
+@pytest.mark.extended
 def test_every_node_of_a_mesh_replays_the_same(recordings: dict[str, bytes]) -> None:
     verdicts = {name: verdict_of(data) for name, data in recordings.items()}
     assert {v.difference for v in verdicts.values()} == {None}
@@ -205,6 +206,7 @@ def test_another_seed_is_found(london: bytes) -> None:
     assert not verdict_of(MAGIC + BlockWriter().block(b"".join(map(frame_entry, entries)))).same
 
 
+@pytest.mark.extended
 def test_cut_anywhere_it_replays_up_to_the_cut(london: bytes) -> None:
     whole = rewritten(london, 0)
     counts = []

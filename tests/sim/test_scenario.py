@@ -72,6 +72,7 @@ def staged(text: str) -> tuple[str, ...]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
     assert "quickstart" in bundled_scenarios()
     for path in bundled_scenarios().values():
@@ -306,6 +307,7 @@ def test_the_link_table_sets_the_range_of_ground_links(tmp_path: Path):
     assert ground_contacts(700) == 0 < ground_contacts(4_000)
 
 
+@pytest.mark.long
 def test_a_python_experiment_runs_by_itself(tmp_path: Path):
     path = tmp_path / "outlive.py"
     path.write_text(SCRIPT, encoding="utf-8")
@@ -413,12 +415,14 @@ def test_exit_codes_tell_unmet_unusable_and_interrupted(
     assert cli.invoke(app, ["run", "--no-out", str(small)]).exit_code == 130
 
 
+@pytest.mark.long
 def test_list_metrics_and_version():
     assert "quickstart" in cli.invoke(app, ["list"]).stdout
     assert "packets_delivered" in cli.invoke(app, ["metrics"]).stdout
     assert cli.invoke(app, ["--version"]).stdout.startswith("meshsim ")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("columns", "widest"), [(60, 60), (200, 100)])
 @pytest.mark.parametrize("command", ["list", "metrics"])
 def test_listings_wrap_and_keep_all_their_text(command: str, columns: int, widest: int) -> None:
@@ -429,6 +433,7 @@ def test_listings_wrap_and_keep_all_their_text(command: str, columns: int, wides
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_quickstart_does_as_it_says():
     result = cli.invoke(app, ["run", "--no-out", "quickstart", "--json"])
     summary = json.loads(result.stdout)

@@ -45,6 +45,7 @@ def test_a_script_answers_a_letter_when_it_arrives(tmp_path: Path, driver: Drive
     assert driver == "real" or answer.sent_at == letter.arrived_at
 
 
+@pytest.mark.long
 def test_waiting_for_arrivals_does_not_change_a_run(tmp_path: Path):
     keys = {
         "mode": "full",
@@ -76,6 +77,7 @@ def test_only_the_newest_arrivals_wait_for_a_script(
     run(tmp_path, body)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "says"),
     [
@@ -94,6 +96,7 @@ def test_a_bad_call_is_refused_with_its_line(tmp_path: Path, body: str, says: st
         run(tmp_path, body)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_standing_job_sends_the_urgent_result_first(tmp_path: Path, driver: DriverName):
     contacts = [{"between": ["a", "b"], "to": "6s"}, {"between": ["a", "b"], "from": "16s"}]
@@ -116,6 +119,7 @@ def test_a_standing_job_sends_the_urgent_result_first(tmp_path: Path, driver: Dr
     ]
 
 
+@pytest.mark.long
 def test_a_timeline_publishes_unless_the_node_is_down_or_full(tmp_path: Path):
     timeline = [
         {"do": "standing", "from": "a", "on": "b", "output_bytes": 30_000},

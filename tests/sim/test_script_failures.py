@@ -40,6 +40,7 @@ def no_report(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- exceptions ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "message"),
     [
@@ -83,6 +84,7 @@ BROKEN = "from sim.invariants.checker import Violation; raise Violation('a rule'
 """A line that ends a run as a broken invariant does."""
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_report")
 @pytest.mark.parametrize(
     ("line", "code", "cause"),
@@ -107,6 +109,7 @@ def test_a_run_that_ends_early_leaves_an_incomplete_folder(
     assert find_runs(tmp_path) == ([], [tmp_path / "run"])
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_report")
 def test_an_interrupted_run_does_not_replace_a_finished_one(tmp_path: Path):
     for body in ("pass", "raise KeyboardInterrupt"):
@@ -153,6 +156,7 @@ def test_the_packets_are_kept_if_the_mesh_cannot_answer(
 # --- await --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "call"),
     [
@@ -184,6 +188,7 @@ def test_calls_may_be_stored_and_awaited_later(tmp_path: Path):
     assert [each.sent_at - outcome.start for each in outcome.packets] == [2 * SECOND] * 3
 
 
+@pytest.mark.long
 def test_an_exception_is_not_hidden_by_the_calls_that_it_leaves_behind(tmp_path: Path):
     path = write_script(tmp_path, "calls = [mesh.send('a', {'a': 'b'}[each]) for each in 'ab']")
     assert failure_of(path).startswith("script.py:5: KeyError: 'b'")
@@ -219,6 +224,7 @@ ORBITS = {
 """One satellite and two stations, whose contact plan ends 600 s after the duration."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("head", "line", "driver"),
     [
@@ -253,6 +259,7 @@ def test_a_late_packet_is_not_lost_for_want_of_a_plan(tmp_path: Path, head: str,
     assert "a packet that lives from 30 s to 86430 s found no route" in message
 
 
+@pytest.mark.long
 def test_an_earlier_packet_that_a_longer_plan_might_deliver_gets_a_warning(tmp_path: Path):
     scenario = ORBITS | {"node": {"roster": "all"}}
     for lifetime, warnings in (("1d", 1), ("1m", 0)):
@@ -262,6 +269,7 @@ def test_an_earlier_packet_that_a_longer_plan_might_deliver_gets_a_warning(tmp_p
         assert sum("which ends at 620 s" in each for each in outcome.warnings) == warnings
 
 
+@pytest.mark.long
 def test_listed_contacts_hold_beyond_the_margin(tmp_path: Path):
     contact = {"between": ["a", "b"], "from": "30m", "to": "31m"}
     scenario = PAIR | {"cables": [], "contacts": [contact], "sample_every": "1h"}
@@ -270,6 +278,7 @@ def test_listed_contacts_hold_beyond_the_margin(tmp_path: Path):
     assert packet.arrived_at is not None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("head", "body"),
     [
@@ -283,6 +292,7 @@ def test_a_step_back_in_time_gets_a_warning(tmp_path: Path, head: str, body: str
     assert warning.startswith("script.py:6: time cannot go back from 5 s to 3 s")
 
 
+@pytest.mark.long
 def test_a_successful_exit_ends_the_script_but_not_the_run(tmp_path: Path):
     body = "await mesh.submit('a', 'b', shards=1, gather=1)\nraise SystemExit(0)\n1 / 0"
     outcome = outcome_of(write_script(tmp_path, body))
@@ -290,6 +300,7 @@ def test_a_successful_exit_ends_the_script_but_not_the_run(tmp_path: Path):
     assert (outcome.broken, outcome.jobs[0].size) == ((), 2)
 
 
+@pytest.mark.long
 def test_rounding_is_no_step_back(tmp_path: Path):
     body = "for _ in range(3): await mesh.run_for(2 / 3)\nawait mesh.run_until(2)"
     assert outcome_of(write_script(tmp_path, body)).warnings == ()

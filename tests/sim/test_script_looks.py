@@ -32,6 +32,7 @@ WATCHED = """
 """A script that can look every 3 ms, also when a killed node's last packet is on the cable."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("driver", "mode"),
     [

@@ -81,6 +81,7 @@ async def experiment(mesh):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("function", [WITH_THE_WORLD, WITH_THE_MESH], ids=["world", "mesh"])
 def test_values_of_numpy_give_the_same_run_as_plain_ones(tmp_path: Path, function: str):
     def saved(name: str, values: str):

@@ -119,6 +119,7 @@ class UnsharedWorld(World):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_sharing_the_plan_and_the_roster_does_not_change_the_trace():
     hashes = []
     for world_type in (World, UnsharedWorld):

@@ -10,6 +10,7 @@ from tests.scheduler.placement.own_rule_jobs import run_job
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_simulated_inputs_take_no_memory():
     tracemalloc.start()
     try:

@@ -477,6 +477,7 @@ def test_a_retiring_member_delivers_its_results_until_its_last_pass_ends() -> No
     assert files(world) == ["images/waiting", "images/late"]
 
 
+@pytest.mark.long
 def test_the_results_that_a_retired_member_still_has_arrive_over_a_standing_link() -> None:
     world = retiring(100)
     until(world, 22)

@@ -89,6 +89,7 @@ def restart(world: World, name: str = SATELLITE) -> None:
 # --- full stores ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_run_waits_for_room_and_its_urgent_result_arrives(
     restarts: bool, runs: list[str]
@@ -315,6 +316,7 @@ def test_a_program_that_is_damaged_on_the_origin_comes_from_a_member() -> None:
 # --- new programs --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restart_minute", [None, 60, 105.05, 105.5])
 def test_a_new_program_misses_and_repeats_no_file(restart_minute: float | None) -> None:
     world = ordered(seconds=40)
@@ -521,6 +523,7 @@ def test_a_waiting_file_outlasts_a_retention_that_is_new_at_a_restart() -> None:
     assert codes(world) == ["ok"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("removes_files", [False, True])
 def test_records_are_forgotten_only_on_request(
     removes_files: bool, monkeypatch: pytest.MonkeyPatch

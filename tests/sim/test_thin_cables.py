@@ -40,6 +40,7 @@ def thin_rates(world: World) -> list[int | None]:
     return [n.thin_bps for name in ("ground", "sat") for n in world.node(name).neighbours.view()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay_ns", [MILLISECOND, 300 * MILLISECOND])
 @pytest.mark.parametrize("rates_bps", [*UNEQUAL_RATES, (1e6, 1e6), (FAST_BPS, FAST_BPS)])
 def test_each_end_measures_its_own_direction(
@@ -51,6 +52,7 @@ def test_each_end_measures_its_own_direction(
     assert thin_rates(world) == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("heartbeat_ns", [0, HEARTBEAT_NS])
 @pytest.mark.parametrize(("up_bps", "down_bps"), UNEQUAL_RATES)
 def test_a_blob_crosses_a_thin_cable_at_its_rate(

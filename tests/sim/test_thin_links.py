@@ -115,6 +115,7 @@ def test_results_of_a_member_that_pushes_none_are_confirmed_together(
     assert standing_cost(32e3, 1e6, 48, model_bytes=100).up_bytes < 48 * 350
 
 
+@pytest.mark.long
 @TABLES
 @pytest.mark.parametrize("beats", ["modelled", "frames"])
 @pytest.mark.parametrize(("up_bps", "down_bps"), [(1_200, 1_200), (4e3, 1e6), (9_600, 9_600)])
@@ -126,6 +127,7 @@ def test_a_program_goes_up_once(up_bps: float, down_bps: float, beats: str, tabl
     assert cost.seconds < 2 * 40_000 * 8 / up_bps
 
 
+@pytest.mark.long
 @TABLES
 def test_results_come_down_a_thin_link_once(table: str) -> None:
     cost = standing_cost(1e6, 4e3, 8, {"table": table}, model_bytes=100, output_bytes=6_000)

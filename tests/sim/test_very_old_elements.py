@@ -44,6 +44,7 @@ def test_contacts_of_fresh_elements_are_those_of_the_earlier_rules() -> None:
     assert list(new.all_contacts()) == list(old.all_contacts()) != []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ground", ["all", "highest", "longest"])
 def test_the_limited_margin_does_not_depend_on_the_window(ground: str) -> None:
     sky = sky_with(train("s", 5, 9.0, 15.1))

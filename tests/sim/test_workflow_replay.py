@@ -238,6 +238,7 @@ def test_a_replay_is_reported_beside_its_baselines(tmp_path: Path):
     assert workflow_rows(outcome)[1][1].endswith("HEFT 8.0 s, lower bound 5.0 s")
 
 
+@pytest.mark.long
 def test_a_script_replays_a_file_beside_it_and_is_warned_of_a_hopeless_deadline(tmp_path: Path):
     keys = replaying(tmp_path) | {"jobs": [], "mode": "flows", "duration": "3s"}
     body = """

@@ -42,6 +42,7 @@ def test_another_seed_gives_another_trace():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_trace_does_not_depend_on_the_hash_seed():
     program = (
         "from sample_worlds import SECOND, busy, iridium\n"
@@ -245,6 +246,7 @@ def test_a_dead_node_hears_nothing_and_a_fresh_one_comes_back():
     assert world.recorder.sent[back].arrived_at is not None
 
 
+@pytest.mark.long
 def test_a_job_completes_though_a_holder_dies():
     world = cabled("ab", "cb", "db", "eb", "fb")
     world.run_for(12 * SECOND)
@@ -264,6 +266,7 @@ def test_a_job_completes_though_a_holder_dies():
     assert world.recorder.jobs[job].reports["delivered"] == 12
 
 
+@pytest.mark.long
 def test_a_job_outlives_a_restart_of_the_daemon_that_accepted_it():
     world = cabled("ab", "cb", "db")
     world.run_for(12 * SECOND)
@@ -306,6 +309,7 @@ def test_the_busiest_node_is_found_and_ties_go_by_name():
     assert busiest_holder([view], world.name_of) == "a"
 
 
+@pytest.mark.long
 def test_a_deadline_that_was_kept_is_the_one_that_would_be_worked_out():
     world = cabled("ab", "bc", "cd", "da", physics=WorldOptions(loss=0.05, drops_lost_frames=True))
     submit(world, "a", "c", 4, 2.0)

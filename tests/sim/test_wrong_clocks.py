@@ -52,6 +52,7 @@ def test_short_lived_packets_and_letters_arrive_while_a_clock_is_set(node: str, 
     assert (metrics["packets_delivered"], metrics["letters_delivered"]) == (6, 6)
 
 
+@pytest.mark.long
 @EITHER_END_AHEAD
 def test_a_job_whose_deadline_is_shorter_than_the_error_uses_every_node(ahead: str) -> None:
     """Three shards of 20 s meet a deadline of 35 s only if each node runs one."""
@@ -59,6 +60,7 @@ def test_a_job_whose_deadline_is_shorter_than_the_error_uses_every_node(ahead: s
     assert (metrics["shards_delivered"], metrics["shards_rerun"]) == (3, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["5s", "60s", "-60s"])
 @pytest.mark.parametrize("node", ["a", "c"])
 def test_no_shard_runs_twice_because_a_clock_is_set(node: str, by: str) -> None:

@@ -125,6 +125,7 @@ def test_the_station_sees_a_wrong_date_at_the_next_pass_until_it_is_right(error_
     assert errors == {} and world.node("n1").router.steady.unconfirmed_ns == 0
 
 
+@pytest.mark.long
 @ERRORS
 @pytest.mark.parametrize("reboots", [True, False])
 @pytest.mark.parametrize("wrong", ["n0", "n1"])

@@ -43,6 +43,7 @@ def small_children(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sink_failover, "LOST_NS", 10 * SECOND)
 
 
+@pytest.mark.extended
 def test_summaries_and_every_bitmap_show_who_has_died_and_returned() -> None:
     world, names = mesh(RINGS)
     layout = layout_of(lattice_and_plan(RINGS)[0].shells)
@@ -70,6 +71,7 @@ def test_a_small_job_finds_the_only_capacity_beyond_its_neighbourhood() -> None:
     assert status(world, job) == "completed"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "victim",
     ["restart", *(pytest.param(v, marks=pytest.mark.extended) for v in ("host", "leader", "sink"))],

@@ -56,6 +56,7 @@ def members(groups: list[tuple[Any, list[int]]]) -> list[list[int]]:
     return sorted(sorted(group) for _, group in groups)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("shuffle", [None, "disk", "tasks"])
 def test_bag_keeps_every_item_in_its_group(pool: MeshExecutor, shuffle: str | None) -> None:
     groups = numbers().groupby(lambda n: str(n % 5), shuffle=shuffle)

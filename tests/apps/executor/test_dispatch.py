@@ -27,6 +27,7 @@ def pool_of(workers: int, retries: int | None = None) -> SimulatedPool:
     return pool
 
 
+@pytest.mark.long
 def test_invariants_hold_under_seeded_faults() -> None:
     outcomes = Counter(end for seed in range(SEEDS) for end in run_seed(seed).outcomes.values())
     assert set(outcomes) == {"answered", "cancelled", "pinned", "retries", "kills", "stopped"}
@@ -78,6 +79,7 @@ class RetriesStoppedCalls(Dispatcher):
         return super().on_lost(worker, now, has_crashed=has_crashed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("bug", "broken"),
     [

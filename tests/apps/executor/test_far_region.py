@@ -21,6 +21,7 @@ from tests.daemon.conftest import open_daemons, until
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 async def test_an_executor_finds_a_far_worker_or_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

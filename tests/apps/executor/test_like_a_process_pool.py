@@ -49,6 +49,7 @@ def printed(source: str, folder: Path, home: Path | None) -> list[str]:
     return (folder / "output").read_text().splitlines()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", [*range(SEEDS), *MORE_SEEDS])
 def test_script_prints_the_same_as_under_a_process_pool(
     seed: int, home: Path, tmp_path: Path
@@ -94,6 +95,7 @@ with open_pool(load) as pool:
 """A script that uses local classes and lambdas, which a process pool cannot pickle."""
 
 
+@pytest.mark.extended
 def test_local_definitions_travel_and_change_nothing_in_the_caller(
     home: Path, tmp_path: Path
 ) -> None:

@@ -96,6 +96,7 @@ def interrupted_while_waiting() -> Iterator[None]:
 class TestSharedExecutor:
     """Tests that share one executor with two workers."""
 
+    @pytest.mark.extended
     def test_stopped_call_is_interrupted_and_its_worker_goes_on(self, pool: MeshExecutor) -> None:
         worker = pool.workers[0]
         running = start(worker.submit, lambda: time.sleep(HUNG_S))
@@ -215,6 +216,7 @@ class TestSharedExecutor:
         assert worker not in pool.wait_for_workers(2, HUNG_S)
 
 
+@pytest.mark.extended
 def test_dropped_executor_finishes_its_calls_on_renewed_workers_and_shuts_down(mesh: Mesh) -> None:
     pool = mesh.executor(1, max_tasks_per_child=2)
     session = pool._session
@@ -231,6 +233,7 @@ def test_dropped_executor_finishes_its_calls_on_renewed_workers_and_shuts_down(m
     assert session.broken is None
 
 
+@pytest.mark.extended
 def test_idle_worker_gives_up_its_slot_unless_a_call_has_left_state(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:

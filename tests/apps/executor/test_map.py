@@ -146,6 +146,7 @@ class TestOnOnePool:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_shutdown_finishes_a_map_unless_it_cancels_the_unsent_calls(mesh: Mesh) -> None:
     with mesh.executor(1) as pool:
         results = pool.map(abs, range(ITEMS))

@@ -88,6 +88,7 @@ def write(folder: Path, files: Mapping[str, str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_workers_see_whole_packages_in_one_version(tmp_path: Path) -> None:
     project = tmp_path / "my project"
     large = "x" * (own_modules.PACKAGE_DATA_BYTES_MAX + 1)
@@ -122,6 +123,7 @@ def reply() -> object:
     return modules.source("mine")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_bytecode", [True, pytest.param(False, marks=pytest.mark.linux)])
 @pytest.mark.parametrize(
     "source",

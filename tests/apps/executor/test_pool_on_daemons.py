@@ -24,6 +24,7 @@ ONE_SLOT = Config(name="ann", allow_command=True, slots=1)
 """A daemon on which two pieces of work cannot run at once."""
 
 
+@pytest.mark.extended
 async def test_an_executor_starts_although_another_releases_the_program_after_its_upload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -44,6 +45,7 @@ async def test_an_executor_starts_although_another_releases_the_program_after_it
         assert await trio.to_thread.run_sync(open_both, Mesh(fleet.home("ann"))) == 7
 
 
+@pytest.mark.extended
 async def test_an_idle_worker_makes_way_for_a_job_and_returns_for_the_next_call(
     tmp_path: Path,
 ) -> None:

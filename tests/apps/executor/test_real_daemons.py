@@ -81,6 +81,7 @@ def pool(homes: Path) -> Iterator[MeshExecutor]:
 class TestOnePool:
     """Tests that share one executor with three workers."""
 
+    @pytest.mark.extended
     def test_pool_grows_into_the_free_slots_and_no_further(
         self, pool: MeshExecutor, homes: Path
     ) -> None:
@@ -188,6 +189,7 @@ def test_failed_initializer_breaks_the_pool(mesh: Mesh) -> None:
         pool.submit(abs, 1).result()
 
 
+@pytest.mark.extended
 def test_worker_is_renewed_before_its_time_limit_and_leaves_a_receipt(
     mesh: Mesh, homes: Path
 ) -> None:
@@ -230,6 +232,7 @@ pool.submit(lambda: print(child) or sum(range(10**15))).result()
 """A script with a child that outlives it, and a last call that holds the GIL for ever."""
 
 
+@pytest.mark.extended
 def test_script_has_its_globals_and_modules_and_its_death_releases_the_workers(
     homes: Path, tmp_path: Path
 ) -> None:
@@ -250,6 +253,7 @@ def test_script_has_its_globals_and_modules_and_its_death_releases_the_workers(
         os.kill(int(lines[2]), signal.SIGKILL)
 
 
+@pytest.mark.extended
 def test_grid_search_survives_a_killed_daemon_with_the_result_of_a_local_run(
     mesh: Mesh, homes: Path
 ) -> None:

@@ -87,6 +87,7 @@ async def stream(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells whether a file is open")
 async def test_a_file_is_not_taken_while_a_slow_writer_has_it_open(daemon, camera):
     watch(daemon, camera)
@@ -182,6 +183,7 @@ async def test_watches_may_not_overlap_or_be_too_many(daemon, camera, monkeypatc
 # --- each version exactly once --------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_renamed", [True, False])
 async def test_a_file_with_the_size_and_date_of_its_predecessor_is_new(daemon, camera, is_renamed):
     take(camera, "picture", b"first")
@@ -279,6 +281,7 @@ def test_a_refused_lease_on_nfs_is_not_taken_for_a_writer(tmp_path, monkeypatch)
         list(read_complete(path, version))
 
 
+@pytest.mark.long
 async def test_a_file_that_stays_unpublished_is_a_problem(daemon, camera, monkeypatch):
     monkeypatch.setattr(watcher, "LATE_S", 0.3)
     (camera / "a.part").write_bytes(b"abandoned")
@@ -339,6 +342,7 @@ async def test_a_damaged_copy_is_replaced_from_the_folder_but_not_for_ever(
     assert contents(daemon) == {}
 
 
+@pytest.mark.long
 async def test_a_file_that_was_lost_while_its_folder_was_away_is_published_again(
     daemon, camera, monkeypatch
 ):

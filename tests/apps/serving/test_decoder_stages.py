@@ -94,6 +94,7 @@ def test_a_standby_continues_with_bit_identical_results(bits: int, tmp_path: Pat
             wrong()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("top_p", "kept"), [(1.0, 4), (0.75, 2), (0.0, 1)])
 def test_tokens_are_sampled_from_the_softmax_of_the_nucleus(top_p: float, kept: int) -> None:
     chances = np.array([0.5, 0.3, 0.15, 0.05])
@@ -149,6 +150,7 @@ def test_a_template_cannot_leave_its_sandbox(tmp_path: Path) -> None:
         text.encode([])
 
 
+@pytest.mark.long
 def test_without_the_extra_the_error_names_the_command() -> None:
     program = (
         "import sys; sys.modules['safetensors'] = None; import meshd.apps.serving.models.checkpoint"

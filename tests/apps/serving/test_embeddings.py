@@ -178,6 +178,7 @@ def check_requests(client: openai.OpenAI) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_openais_package_gets_every_vector_despite_a_quota_and_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

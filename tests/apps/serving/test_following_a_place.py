@@ -152,6 +152,7 @@ def assert_follows_the_place(run: Run) -> None:
     assert max(run.degrees_from_place(*each) for each in run.work) < REACH_DEG
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("what", ["service", "model"])
 def test_each_handover_is_planned_and_causes_no_pause(isl: str, what: str) -> None:
     run = follow(isl, what)

@@ -46,6 +46,7 @@ def ready_on(daemon: Daemon) -> list[str]:
     return [row.node_name for row in rows if row.state == "ready"]
 
 
+@pytest.mark.extended
 async def test_labels_hold_through_failures_and_restarts(tmp_path: Path) -> None:
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "plain") as (group, station):

@@ -61,6 +61,7 @@ def replicas(daemon: Daemon) -> int:
     return len(daemon.api.models.serving.host.controllers())
 
 
+@pytest.mark.extended
 async def test_a_name_means_the_later_model_after_a_partition(tmp_path: Path) -> None:
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a", "b") as (group, station):

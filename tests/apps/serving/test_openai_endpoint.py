@@ -125,6 +125,7 @@ def check_many_at_once(clients: list[openai.OpenAI]) -> None:
     assert len({answer.choices[0].message.content for answer in answers}) == 1
 
 
+@pytest.mark.extended
 async def test_openais_package_uses_the_whole_protocol(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,6 +161,7 @@ async def test_openais_package_uses_the_whole_protocol(
                 await in_thread(partial(said, client, temperature=1, **new))
 
 
+@pytest.mark.extended
 async def test_a_prompt_token_that_the_model_lacks_is_refused_by_name(tmp_path: Path) -> None:
     folder = write_byte_decoder(tmp_path / "tiny")
     last = END + 3

@@ -39,6 +39,7 @@ from tests.daemon.conftest import until
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path: Path) -> None:
     wanted = load_session(DIGITS / "digits.onnx").run(["label"], {"images": IMAGES})[0].tolist()
     async with star(tmp_path, "a", "b", "user") as (group, station):
@@ -74,6 +75,7 @@ async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path:
         await until(lambda: not any((group.fleet.home("b") / "residents").iterdir()))
 
 
+@pytest.mark.extended
 async def test_a_listing_has_the_state_of_a_model_that_is_controlled_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -193,6 +195,7 @@ def check_protocol(client: openai.OpenAI, ask: Callable[..., Any], wanted: str) 
     assert status_of(url, "/v1/models", **key, host="a.example") == (403, "foreign-origin")
 
 
+@pytest.mark.extended
 async def test_openais_package_chats_with_three_nodes_and_one_dies(tmp_path: Path) -> None:
     folder = write_decoder(tmp_path / "tiny")
     words = WORDS[10:80]
@@ -228,6 +231,7 @@ async def test_openais_package_chats_with_three_nodes_and_one_dies(tmp_path: Pat
         assert await station.api.endpoint.open_endpoint(EndpointRequest()) == endpoint
 
 
+@pytest.mark.extended
 def test_a_daemon_that_serves_nothing_imports_nothing_for_it() -> None:
     program = "import sys, meshd.daemon.up, meshd.client; print(*sys.modules)"
     names = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout

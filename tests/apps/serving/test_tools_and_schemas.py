@@ -56,6 +56,7 @@ def respond(family: str, asked: Question, seed: int, wish: str = "") -> tuple[st
     return content, [(name, json.loads(arguments)) for (_, name), arguments in calls.items()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("family", ["qwen", "llama", "mistral", "smollm", "xml"])
 def test_forced_calls_are_valid(family: str) -> None:
     named = {"type": "function", "function": {"name": "weather"}}
@@ -86,6 +87,7 @@ def test_a_model_may_talk_or_call(family: str, wish: str, content: str, count: i
     assert said == content and (len(calls) >= 2 if count > 1 else len(calls) == count)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("family", ["qwen", "llama"])
 def test_a_schema_holds_alone_and_beside_tools(family: str, monkeypatch: Any) -> None:
     monkeypatch.setattr(token_masks, "MATCHERS_MAX", 0)

@@ -115,6 +115,7 @@ async def test_a_relay_that_dies_with_packets_in_custody_costs_no_byte(tmp_path:
         assert len(daemons) == 3
 
 
+@pytest.mark.long
 async def test_datagrams_keep_their_bounds_and_their_senders(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (_, near, far, _):
         server, *clients = [trio.socket.socket(type=socket.SOCK_DGRAM) for _ in range(3)]
@@ -132,6 +133,7 @@ async def test_datagrams_keep_their_bounds_and_their_senders(tmp_path: Path) -> 
             each.close()
 
 
+@pytest.mark.long
 async def test_the_proxy_speaks_socks5(tmp_path: Path) -> None:
     """Check the proxy against the byte sequences that RFC 1928 specifies."""
 
@@ -160,6 +162,7 @@ async def test_the_proxy_speaks_socks5(tmp_path: Path) -> None:
                     await stream.aclose()
 
 
+@pytest.mark.long
 async def test_garbage_and_too_many_streams_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -251,6 +251,7 @@ def test_a_locked_database_is_kept_and_nobody_is_told_to_delete_it(
     assert BlobStore(disk.folder, LIMIT).get(cid) == b"small"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [68, 2_100, 16_384])
 def test_small_blobs_keep_the_folder_within_the_limit(disk: BlobStore, size: int) -> None:
     rng = Random(size)

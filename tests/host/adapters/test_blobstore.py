@@ -72,6 +72,7 @@ def test_the_empty_blob(store: BlobStore) -> None:
     assert store.get(empty) == b""
 
 
+@pytest.mark.long
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=40)
 @given(data=st.data())
 def test_pieces_in_any_order_make_the_whole(tmp_path: Path, data: st.DataObject) -> None:

@@ -81,6 +81,7 @@ def test_a_step_back_of_up_to_a_minute_is_waited_out_at_half_speed() -> None:
     assert mission.is_lost()
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.integers(0, HOUR), st.integers(-HOUR, HOUR))))
 def test_it_is_never_behind_utc_and_never_goes_back(steps: list[tuple[int, int]]) -> None:
     oscillator = Oscillator()

@@ -166,6 +166,7 @@ def test_invalid_addresses_are_refused(text: str, code: str, message: str) -> No
     assert message in refused.value.message
 
 
+@pytest.mark.long
 def test_the_cli_can_name_nodes_without_libp2p() -> None:
     code = (
         "import sys, meshd.host.adapters.address, meshd.host.adapters.identity\n"

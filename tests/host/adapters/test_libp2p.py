@@ -151,6 +151,7 @@ async def test_outbox_is_bounded() -> None:
         assert await b.event(LinkDown) == LinkDown(link_b, "peer-closed")
 
 
+@pytest.mark.long
 async def test_a_peer_that_reads_nothing_is_dropped() -> None:
     limits = TransportLimits(link=LinkLimits(write_seconds_max=0.5, outbox_bytes_max=30_000_000))
     async with running_hosts(1, limits=limits) as (a,), raw_host(9) as host:
@@ -161,6 +162,7 @@ async def test_a_peer_that_reads_nothing_is_dropped() -> None:
         assert await a.event(LinkDown) == LinkDown(up.link, "write-timeout")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("data", "code"),
     [
@@ -218,6 +220,7 @@ trio.run(main)
         assert not soon.is_over()
 
 
+@pytest.mark.long
 async def test_cancelling_closes_every_socket() -> None:
     before_files = open_files()
     before_tasks = tasks()
@@ -237,6 +240,7 @@ async def test_cancelling_closes_every_socket() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_hundred_links_leave_nothing_behind() -> None:
     async with running_hosts(2) as (a, b):
 

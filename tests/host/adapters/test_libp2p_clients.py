@@ -94,6 +94,7 @@ async def test_a_connection_lives_while_a_client_makes_requests_on_it() -> None:
         await until(lambda: connection.is_closed, within_s=3.0)
 
 
+@pytest.mark.long
 async def test_connections_of_a_peer_are_bounded() -> None:
     limits = TransportLimits(connections_per_node_max=3)
     async with running_hosts(1, limits=limits) as (a,), raw_host(9) as host, raw_host(8) as other:

@@ -71,6 +71,7 @@ async def test_addresses_that_cannot_be_dialled() -> None:
         assert unresolved.code == "dial-unreachable"
 
 
+@pytest.mark.long
 async def test_a_peer_that_is_no_mesh_node_gives_a_code() -> None:
     async with running_hosts(1, limits=TransportLimits(dial_s=0.5, negotiate_s=2.0)) as (a,):
         node = identity(9).node_id
@@ -115,6 +116,7 @@ async def test_a_port_in_use_is_refused() -> None:
         assert caught.value.code == "cannot-listen"
 
 
+@pytest.mark.long
 async def test_a_host_dials_on_request_alone() -> None:
     async with running_hosts(3) as (a, b, c):
         await join(a, b)
@@ -128,6 +130,7 @@ async def test_a_host_dials_on_request_alone() -> None:
         assert not network.auto_connector._started
 
 
+@pytest.mark.long
 async def test_a_fault_of_the_driver_is_raised_and_leaks_nothing() -> None:
     before = open_files()
 

@@ -28,6 +28,7 @@ def drain(outbox: Outbox, count: int) -> list[bytes]:
     return frames
 
 
+@pytest.mark.long
 @given(FRAMES, st.integers(1, 50))
 def test_control_frames_leave_first_and_each_class_keeps_its_order(
     frames: list[tuple[bytes, Priority]], count: int
@@ -69,6 +70,7 @@ def test_an_urgent_frame_waits_only_for_the_frame_being_written() -> None:
     assert data.startswith(rest + urgent) and ended == 3
 
 
+@pytest.mark.long
 @given(FRAMES, st.integers(0, 6), st.integers(0, 100))
 def test_an_outbox_is_bounded_and_counts_its_frames_and_bytes(
     frames: list[tuple[bytes, Priority]], frames_max: int, bytes_max: int

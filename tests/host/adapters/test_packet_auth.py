@@ -21,6 +21,7 @@ from protocols.types import NodeId
 seeds = st.binary(min_size=32, max_size=32)
 
 
+@pytest.mark.long
 @given(seeds, seeds, st.binary(max_size=100))
 def test_both_ends_compute_the_code_that_libsodium_does(
     seed: bytes, other_seed: bytes, message: bytes

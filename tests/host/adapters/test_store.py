@@ -258,6 +258,7 @@ trio.run(main)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_acknowledged_row_survives_kill_9(path: Path) -> None:
     rng = random.Random(9)
     acknowledged: set[str] = set()

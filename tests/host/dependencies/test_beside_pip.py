@@ -93,6 +93,7 @@ def after_pip(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str
     return outcomes
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("caller", "home", "patch"),
     [

@@ -88,6 +88,7 @@ def run_script(folder: Path, source: str, *arguments: str) -> CommandRun:
     return meshd("run", str(folder / "my script.py"), *arguments, **settings(folder))
 
 
+@pytest.mark.extended
 def test_script_with_a_compiled_dependency_runs_without_a_network(folder: Path) -> None:
     run = run_script(folder, SCRIPT, "--", "--on", "é")
     assert (run.code, run.out) == (0, '["--on","é"] None\n\n' + "denied\n" * 4), run.err
@@ -110,6 +111,7 @@ def test_refusals_name_the_package_or_the_versions_and_the_flag(folder: Path) ->
         assert "meshd up --python PATH" in run.err
 
 
+@pytest.mark.extended
 def test_worker_fetches_only_the_wheels_for_its_platform(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +133,7 @@ def test_worker_fetches_only_the_wheels_for_its_platform(
     assert [cid in stored for cid in cids] == [True, False]
 
 
+@pytest.mark.extended
 def test_function_job_returns_values_in_order_and_reports_the_failing_item(folder: Path) -> None:
     mesh = Mesh(folder / "desk")
     job = Job(function=lambda n: (n, os.write(1, b"x" * n)), items=iter(range(100)), shards=3)
@@ -145,6 +148,7 @@ def test_function_job_returns_values_in_order_and_reports_the_failing_item(folde
             mesh.submit(wrong)
 
 
+@pytest.mark.extended
 def test_client_needs_only_three_packages_and_its_job_outlives_it(folder: Path) -> None:
     """Links stand in for `pip install`, which `tests/install` runs as the manual says."""
     venv.create(folder / "venv", symlinks=True)

@@ -110,12 +110,14 @@ async def test_images_that_are_used_in_turn_run_in_a_cache_for_one(node: Node) -
     assert len(small.entries) == 1
 
 
+@pytest.mark.long
 async def test_image_that_would_lose_most_of_its_size_stays(node: Node) -> None:
     await node.listing(BASE, layer(file("large", bytes(2 << 20))))
     await node.listing(BASE, TWO)
     assert len(node.entries) == 2
 
 
+@pytest.mark.long
 async def test_image_that_is_refused_does_not_cost_the_cached_one(node: Node, monkeypatch) -> None:
     await node.listing(BASE, ONE)
     with pytest.raises(MeshError, match="layer 2 of the image is damaged"):
@@ -129,6 +131,7 @@ async def test_image_that_is_refused_does_not_cost_the_cached_one(node: Node, mo
     assert await node.listing(BASE, ONE, lost=BASE) == "one"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["open", "apply", "finish"])
 async def test_change_that_stops_half_way_leaves_no_wrong_image(node, step, monkeypatch) -> None:
     crashed = node.folder / "crashed"

@@ -170,6 +170,7 @@ def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return place
 
 
+@pytest.mark.long
 def test_folder_keeps_its_time_when_a_later_layer_changes_its_files(unpacked: Path) -> None:
     assert (unpacked / "whiteouts" / "a").stat().st_mtime == MTIME
 

@@ -300,6 +300,7 @@ def test_a_shard_beyond_the_largest_file_is_refused_before_it_is_read(folder: Pa
     read_job(write(folder, text.format(16)))
 
 
+@pytest.mark.long
 def test_a_long_line_is_not_held_whole(folder: Path) -> None:
     with (folder / "huge").open("wb") as file:
         file.truncate(200 << 20)
@@ -359,6 +360,7 @@ def test_stages_are_in_topological_order_or_a_cycle_is_named(
     assert all(set(graph[n]) & set(graph) <= known[i] for i, n in enumerate(order))
 
 
+@pytest.mark.long
 @given(
     st.recursive(
         st.none() | st.integers(-9, 9) | st.text('ab\n"{}[]:,\\', max_size=4),

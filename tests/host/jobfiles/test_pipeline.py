@@ -27,6 +27,7 @@ def test_digits_in_stages_equals_the_whole_model(count: int) -> None:
     assert_same((DIGITS / "digits.onnx").read_bytes(), count, feed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [2, 3, 4, 9])
 def test_magika_in_stages_equals_the_whole_model(count: int) -> None:
     rng = np.random.default_rng(1)

@@ -155,6 +155,7 @@ def test_a_worker_s_deadline_allows_its_long_time_limit() -> None:
     assert worker_job({"wall_s": 20 * DAY_S}).spec["deadline_s"] == 20 * DAY_S
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("limits", "cores"), [(Limits(), 1), (Limits(cores=3), 3)])
 def test_a_function_s_default_memory_is_only_a_limit(limits: Limits, cores: int) -> None:
     built = build_function_job(Job(function=abs, items=[1], limits=limits), Path())

@@ -51,6 +51,7 @@ def test_one_path_stands_for_a_list_of_files(tmp_path, kind):
     assert len(parsed.inputs) == 2 and parsed.files == ("a",)
 
 
+@pytest.mark.long
 def test_every_kind_of_job_warns_about_the_file_of_its_region(tmp_path, caplog):
     box = {"type": "Polygon", "coordinates": [[[0, 0], [9, 0], [9, 9], [0, 9], [0, 0]]]}
     features = [{"type": "Feature", "geometry": geometry} for geometry in (box, None)]

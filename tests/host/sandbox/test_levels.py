@@ -254,6 +254,7 @@ def test_a_denied_command_names_the_sandbox(node: Node) -> None:
     assert (f"--sandbox {node.level}" in run.err) == (node.level != "off")
 
 
+@pytest.mark.extended
 def test_models_and_modules_run_in_a_worker_of_their_own(node: Node, tmp_path: Path) -> None:
     (tmp_path / "echo.wasm").write_bytes(wat2wasm(ECHO))
     job = Job(kind="wasm", model=str(tmp_path / "echo.wasm"), command=("12345678",))

@@ -77,6 +77,7 @@ def test_signals_are_read_as_docker_reads_them() -> None:
         assert parse_signal("SIGRTMIN+3") == signal.SIGRTMIN + 3
 
 
+@pytest.mark.long
 async def test_a_failed_command_keeps_the_ends_of_its_streams(harness: WorkerHarness) -> None:
     quiet = await harness.command("sh", "-c", "seq 30000; exit 1")
     assert quiet.message.endswith("its output ends with: 29996\n29997\n29998\n29999\n30000")
@@ -125,6 +126,7 @@ time.sleep(float(sys.argv[2]))
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.linux("network namespaces")
 @pytest.mark.parametrize("level", ["basic", "off"])
 async def test_servers_beside_each_other_are_warned_or_kept_apart(

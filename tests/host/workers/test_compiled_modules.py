@@ -36,6 +36,7 @@ def wrap_compiler(monkeypatch: pytest.MonkeyPatch, folder: Path, before: str = "
     return log
 
 
+@pytest.mark.extended
 async def test_a_slow_compilation_happens_once_and_outside_the_time_limit(
     tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -50,6 +51,7 @@ async def test_a_slow_compilation_happens_once_and_outside_the_time_limit(
     assert log.read_text() == "\n"
 
 
+@pytest.mark.extended
 async def test_damaged_and_foreign_code_is_compiled_again(
     harness: WorkerHarness, tmp_path: Path
 ) -> None:
@@ -65,6 +67,7 @@ async def test_damaged_and_foreign_code_is_compiled_again(
         assert [file.read_bytes() for file in path.parent.iterdir()] == [code]
 
 
+@pytest.mark.extended
 async def test_the_least_recently_used_code_is_evicted(tmp_path: Path) -> None:
     async def get(modules: CompiledModules, filler: bytes) -> Path:
         source = tmp_path / "source"

@@ -175,11 +175,13 @@ def image_of(case: str) -> Image:
     return Image([busybox_layer(), *(layer(*entries) for entries in (ACCOUNTS, *layers))], config)
 
 
+@pytest.mark.extended
 async def test_output_follows_the_specification(node: ImageHarness) -> None:
     outputs = {name: await node.output(image_of(name), *case[1]) for name, case in CASES.items()}
     assert outputs == OUTPUTS
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("runtime", [pytest.param(r, marks=needs(r, "umoci")) for r in RUNTIMES])
 def test_other_runtimes_print_the_same_outputs(runtime: str, tmp_path: Path) -> None:
     trial = run_bundle(runtime, tmp_path / "trial", busybox(Cmd=["true"]), ())
@@ -198,6 +200,7 @@ def contents(tree: Path) -> dict[Path, tuple]:
     }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("level", ["off", "basic", "strict"])
 async def test_writes_reach_neither_the_cache_nor_the_next_job(node: ImageHarness) -> None:
     change = "echo B >>/app/a; echo B >>/etc/b; chmod 700 /bin/ls; rm /bin/vi; touch /tmp/t /n n"
@@ -285,6 +288,7 @@ async def test_only_strict_denies_the_network_and_none_allows_mounts(
     assert "Operation not permitted" in output
 
 
+@pytest.mark.extended
 async def test_image_in_use_is_not_evicted(node: ImageHarness, tmp_path: Path) -> None:
     first, second = (busybox(file(name, bytes(6 << 20))) for name in "ab")
     small = ImageHarness(node.pool, tmp_path / "small", 14 << 20)
@@ -319,6 +323,7 @@ trio.run(main, Path(sys.argv[1]))
 """A node that is killed when it has unpacked the first file of `two_files`."""
 
 
+@pytest.mark.extended
 async def test_kill_during_unpacking_leaves_no_half_image(
     node: ImageHarness, tmp_path: Path
 ) -> None:

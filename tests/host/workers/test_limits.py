@@ -52,6 +52,7 @@ async def test_programs_within_their_limits_give_whole_answers(harness: WorkerHa
         assert int(output_of(harness, await harness.command("sh", "-c", script))) == answer
 
 
+@pytest.mark.extended
 @pytest.mark.linux("the proportional set size")
 async def test_forked_processes_count_shared_pages_once(harness: WorkerHarness) -> None:
     sharing = FORKS.format(child="pass", seconds=0.5)
@@ -60,6 +61,7 @@ async def test_forked_processes_count_shared_pages_once(harness: WorkerHarness) 
     assert (await harness.command(sys.executable, "-c", copying)).code == "memory-limit"
 
 
+@pytest.mark.extended
 @pytest.mark.linux("/proc, and adopting processes that leave their group")
 async def test_a_limit_reached_inside_a_successful_script_fails_it(
     harness: WorkerHarness,
@@ -136,6 +138,7 @@ def test_a_reported_error_counts_once_a_measurement_supports_it(
     assert raised.value.code == code
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("report", "code"),
     [("memory allocation of 9 bytes failed", "memory-limit"), ("", "wasm-failed")],

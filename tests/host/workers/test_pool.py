@@ -64,6 +64,7 @@ def worker_processes() -> list[psutil.Process]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_digits_give_the_same_blob_in_every_worker(harness: WorkerHarness) -> None:
     model = harness.blobs.put((DIGITS / "digits.onnx").read_bytes())
     images = np.load(DIGITS / "images.npy")
@@ -90,6 +91,7 @@ async def test_digits_give_the_same_blob_in_every_worker(harness: WorkerHarness)
         np.testing.assert_array_equal(joined, whole[name])
 
 
+@pytest.mark.long
 async def test_arrays_by_name_and_the_only_input(harness: WorkerHarness) -> None:
     model = harness.blobs.put(NEGATE)
     floats = np.array([1, -2], dtype=np.float32)
@@ -101,6 +103,7 @@ async def test_arrays_by_name_and_the_only_input(harness: WorkerHarness) -> None
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("model", "data", "code"),
     [
@@ -128,6 +131,7 @@ async def test_a_model_that_cannot_run_gives_its_code(
     assert next_run.code == "ok", next_run
 
 
+@pytest.mark.long
 async def test_a_model_reaches_no_file(harness: WorkerHarness, tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(bytes(4))
     for location in (str(tmp_path / "secret"), "../../secret", "../secret"):
@@ -140,6 +144,7 @@ async def test_a_model_reaches_no_file(harness: WorkerHarness, tmp_path: Path) -
         assert (await harness.outcome(model=model, inputs=(data,))).code == "bad-model"
 
 
+@pytest.mark.long
 async def test_a_missing_blob_fails_the_run(harness: WorkerHarness) -> None:
     model = harness.blobs.put(NEGATE)
     finished = await harness.outcome(model=model, inputs=(cid_of(b"elsewhere"),))
@@ -160,6 +165,7 @@ async def test_an_endless_model_is_killed_at_its_wall_limit(harness: WorkerHarne
     assert (await harness.outcome(model=model, inputs=(short_input,))).code == "ok"
 
 
+@pytest.mark.long
 async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
     harness: WorkerHarness,
 ) -> None:
@@ -178,6 +184,7 @@ async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
     assert (await harness.answer(run)).code == "stopped"
 
 
+@pytest.mark.long
 async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
     harness: WorkerHarness,
 ) -> None:
@@ -213,6 +220,7 @@ async def test_a_crash_is_reported_and_the_worker_replaced(harness: WorkerHarnes
     assert (await harness.outcome(model=model, inputs=(short_input,))).code == "ok"
 
 
+@pytest.mark.long
 async def test_the_queue_is_bounded(harness: WorkerHarness) -> None:
     runs = [harness.order(kind="command", command=("true",)) for _ in range(10)]
     refused = [event.run for event in harness.posted]
@@ -221,6 +229,7 @@ async def test_the_queue_is_bounded(harness: WorkerHarness) -> None:
     assert [(await harness.answer(run)).code for run in runs[:8]] == ["ok"] * 8
 
 
+@pytest.mark.long
 async def test_a_command_filters_its_input(harness: WorkerHarness) -> None:
     source = harness.blobs.put(b"b\na\n")
     finished = await harness.command("sort", inputs=(source,))
@@ -234,6 +243,7 @@ async def test_commands_are_refused_unless_allowed(pool: WorkerPool, tmp_path: P
     assert (await strict.command("true")).code == "command-not-allowed"
 
 
+@pytest.mark.long
 @pytest.mark.linux("/proc, and adopting processes that leave their group")
 async def test_a_command_sees_no_secrets_and_leaves_nothing(
     harness: WorkerHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -252,6 +262,7 @@ async def test_a_command_sees_no_secrets_and_leaves_nothing(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("script", "code", "message"),
     [
@@ -285,17 +296,20 @@ async def test_how_commands_end(
     assert [process for process in children if process.name() in ("sleep", "sh")] == []
 
 
+@pytest.mark.long
 async def test_large_input_files_may_stay_or_be_moved(harness: WorkerHarness) -> None:
     files = tuple((str(size), harness.blobs.put(bytes(size))) for size in (4 * MB + 1, 5 * MB))
     assert (await harness.command("mv", f"files/{5 * MB}", "mine", files=files)).code == "ok"
 
 
+@pytest.mark.long
 async def test_a_missing_command_fails(harness: WorkerHarness) -> None:
     assert (await harness.command("/no/such/command")).code == "command-failed"
     assert (await harness.command("nul\0byte")).code == "command-failed"
     assert (await harness.command()).code == "bad-input"
 
 
+@pytest.mark.long
 async def test_a_command_takes_no_more_memory_than_allowed(harness: WorkerHarness) -> None:
     allocating = "import sys; x = b'x' * (600 << 20); print(len(x))"
     finished = await harness.command("/usr/bin/env", "python3", "-c", allocating)
@@ -323,6 +337,7 @@ async def test_blobs_stay_while_they_are_used(harness: WorkerHarness) -> None:
     assert (await harness.answer(run)).code == "store-full"
 
 
+@pytest.mark.long
 async def test_daemons_share_a_pool(pool: WorkerPool, tmp_path: Path) -> None:
     harnesses = [WorkerHarness(pool, tmp_path / str(n), allow_commands=True) for n in range(6)]
     names = [harness.order(kind="command", command=("echo", "x")) for harness in harnesses]
@@ -333,6 +348,7 @@ async def test_daemons_share_a_pool(pool: WorkerPool, tmp_path: Path) -> None:
     assert harnesses[0].posted == []
 
 
+@pytest.mark.long
 async def test_a_cancelled_pool_leaves_no_process(tmp_path: Path) -> None:
     before = set(psutil.Process().children(recursive=True))
     async with trio.open_nursery() as nursery:
@@ -388,6 +404,7 @@ async def test_a_machine_out_of_files_fails_a_shard_and_not_the_daemon(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_shards_that_run_one_after_another_share_one_worker(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:

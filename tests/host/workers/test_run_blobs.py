@@ -17,6 +17,7 @@ from tests.host.workers.small_models import NEGATE, npy
 from tests.host.workers.worker_harness import WorkerHarness
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [100, 300_000])
 @pytest.mark.parametrize("role", ["inputs", "files", "state"])
 async def test_a_command_never_reads_a_bit_that_flips_between_its_runs(
@@ -32,6 +33,7 @@ async def test_a_command_never_reads_a_bit_that_flips_between_its_runs(
     assert harness.blobs.ledger.damaged_count == 1
 
 
+@pytest.mark.long
 async def test_an_unreadable_blob_fails_one_run_and_stays(
     harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,6 +26,7 @@ sys.meta_path.insert(0, Spy())
 """A script that prints an environment variable just before a library is imported, and exits."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("library", "variable", "program"),
     [

@@ -42,6 +42,7 @@ SPIN = bare("(loop $on (br $on))")
 """A WebAssembly module that loops forever."""
 
 
+@pytest.mark.long
 async def test_standard_input_goes_in_and_standard_output_comes_out(
     harness: WorkerHarness,
 ) -> None:
@@ -49,6 +50,7 @@ async def test_standard_input_goes_in_and_standard_output_comes_out(
     assert output_of(harness, await run(harness, CAT, data)) == data
 
 
+@pytest.mark.long
 async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: WorkerHarness) -> None:
     cids = tuple(harness.blobs.put(data) for data in (b"one ", b"two ", b"three"))
     assert output_of(harness, await run(harness, CAT, inputs=cids)) == b"one two three"
@@ -58,6 +60,7 @@ async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: WorkerHar
     assert output_of(harness, await run(harness, second, inputs=cids)) == b"two "
 
 
+@pytest.mark.long
 async def test_files_are_read_and_a_result_is_written_as_a_file(harness: WorkerHarness) -> None:
     call, name = open_call(4, "words/en", write=False)
     copy = f"(drop {call}) (call $copy (i32.load (i32.const 12)) (i32.const 1))"
@@ -70,6 +73,7 @@ async def test_files_are_read_and_a_result_is_written_as_a_file(harness: WorkerH
     assert output_of(harness, await run(harness, writer, b"left")) == b"left"
 
 
+@pytest.mark.long
 async def test_input_files_are_read_only_and_others_out_of_reach(harness: WorkerHarness) -> None:
     for path, write in (("words", True), ("../stdin", False), ("/etc/passwd", False)):
         call, name = open_call(4, path, write=write)
@@ -78,6 +82,7 @@ async def test_input_files_are_read_only_and_others_out_of_reach(harness: Worker
         assert output_of(harness, await run(harness, module, files=files)) == b""
 
 
+@pytest.mark.long
 async def test_arguments_follow_the_name(harness: WorkerHarness) -> None:
     start = """(drop (call $args (i32.const 64) (i32.const 1024)))
       (i32.store (i32.const 0) (i32.const 1024)) (i32.store (i32.const 4) (i32.const 19))
@@ -88,6 +93,7 @@ async def test_arguments_follow_the_name(harness: WorkerHarness) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("module", "fields", "code"),
     [
@@ -135,6 +141,7 @@ async def test_a_module_that_breaks_a_limit_ends_with_a_code(
         assert pid == psutil.Process(worker._process.pid)  # the worker and its cache survived
 
 
+@pytest.mark.long
 async def test_fuel_is_counted_the_same_in_every_run(harness: WorkerHarness) -> None:
     more = "(local.tee $n (i32.add (local.get $n) (i32.const 1)))"
     loop = bare(f"(local $n i32) (loop $on (br_if $on (i32.lt_u {more} (i32.const 10000))))")
@@ -151,18 +158,21 @@ async def test_a_module_is_stopped_while_it_runs(harness: WorkerHarness) -> None
     assert {(await harness.answer(name)).code for name in (running, waiting)} == {"stopped"}
 
 
+@pytest.mark.long
 async def test_a_symlink_as_result_is_ignored(harness: WorkerHarness) -> None:
     script = "ln -s /etc/hostname out/result; printf said"
     finished = await harness.command("sh", "-c", script)
     assert output_of(harness, finished) == b"said"
 
 
+@pytest.mark.long
 async def test_a_program_that_creates_too_many_files_is_ended(harness: WorkerHarness) -> None:
     script = "i=0; while :; do i=$((i+1)); : > f$i; done"
     finished = await harness.command("sh", "-c", script, scratch_bytes_max=1 << 20)
     assert finished.code == "scratch-limit" and "1000 files" in finished.message
 
 
+@pytest.mark.long
 async def test_commands_get_files_and_several_inputs(harness: WorkerHarness) -> None:
     cids = tuple(harness.blobs.put(data) for data in (b"b", b"a"))
     files = (("lib/x", harness.blobs.put(b"!")),)
@@ -172,6 +182,7 @@ async def test_commands_get_files_and_several_inputs(harness: WorkerHarness) -> 
     assert output_of(harness, finished) == b"ab!"
 
 
+@pytest.mark.long
 async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
     harness: WorkerHarness,
 ) -> None:

@@ -40,6 +40,7 @@ def test_a_large_blob_arrives_over_several_passes_when_it_is_predicted_to() -> N
     assert world.medium.bytes_carried < 31 * MEGABYTE
 
 
+@pytest.mark.long
 def test_a_fetch_continues_through_another_station() -> None:
     wire = ("ground", "other", 0, 86_400)
     world = world_of([wire, ("ground", "sat", 3_600, 3_603), ("other", "sat", 7_200, 7_212)])
@@ -49,6 +50,7 @@ def test_a_fetch_continues_through_another_station() -> None:
     assert arrival(world, cid) < 7_204 * SECOND
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "rest_s"), [("ground", 9), ("sat", 3)])
 def test_a_fetch_keeps_its_pieces_when_either_end_restarts_in_a_gap(name: str, rest_s: int) -> None:
     """A simulated crash tears every second piece of a partial blob."""
@@ -104,6 +106,7 @@ def test_an_urgent_blob_takes_the_pass_from_running_and_queued_fetches() -> None
     assert max(arrival(world, cid) for cid in others) < 4 * HOUR + 12 * SECOND
 
 
+@pytest.mark.long
 def test_large_blobs_do_not_share_a_pass_in_which_one_could_complete() -> None:
     world = world_of(HOURLY)
     first, *_ = (fetch(world, 10 * MEGABYTE, mark=mark) for mark in range(4))
@@ -152,6 +155,7 @@ def test_the_bytes_that_wait_for_a_pass_are_counted_by_priority() -> None:
     assert awaited_bytes(world.host("sat").id, 5, 2 * HOUR) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kbps", "size"), [(128, 250_000), (128, 1_000_000), (24, 250_000)])
 def test_a_slow_pass_is_filled_and_carries_each_piece_once(kbps: int, size: int) -> None:
     world = world_of([("ground", "sat", 100, 2_000)], kbps * 1e3)

@@ -86,6 +86,7 @@ def all_want(world: World, cid: Cid, names: str = "bcda") -> None:
         want(world, name, cid)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["full", "flows"])
 def test_a_blob_that_all_satellites_want_at_once_goes_up_once(mode: str) -> None:
     world = sky(UPLINK + LASERS, mode)
@@ -97,6 +98,7 @@ def test_a_blob_that_all_satellites_want_at_once_goes_up_once(mode: str) -> None
     assert len(world.node("g").router.blob_holders.of(cid)) == 4
 
 
+@pytest.mark.long
 def test_a_restarted_source_knows_the_size_and_sends_one_copy() -> None:
     world = sky(UPLINK + LASERS)
     cid = stored(world)
@@ -303,6 +305,7 @@ def test_requesters_are_spread_over_holders(monkeypatch: pytest.MonkeyPatch) -> 
     assert seconds_until(world, cid, *SATELLITES) < 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["full", "flows"])
 def test_blobs_behind_one_uplink_arrive_by_priority_and_then_in_order(mode: str) -> None:
     """Each blob takes 2 s alone. If they shared the link equally, all would take 6 s."""

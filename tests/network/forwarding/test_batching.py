@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -98,6 +99,7 @@ def test_interactive_large_durable_and_urgent_payloads_do_not_wait() -> None:
         assert batcher.add(offer, 0, T0) == [offer]
 
 
+@pytest.mark.long
 @given(st.lists(st.integers(0, SMALL_BYTES), max_size=600))
 def test_payloads_leave_once_in_order_and_in_packets_of_bounded_size(
     sizes: list[int],

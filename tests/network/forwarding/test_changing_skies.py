@@ -83,6 +83,7 @@ def random_plan(sky, names, rng):
     return plan_of(sky, names, passes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_changed_its_plan_equals_one_that_always_had_it(seed) -> None:
     rng = Random(seed)

@@ -108,6 +108,7 @@ def test_a_detour_gets_one_part_in_129_of_a_link_that_a_shortest_path_fills():
 # --- windows --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("priority", Priority)
 @pytest.mark.parametrize(
     ("rate_bps", "count"), [(1e6, 2), (100e6, 140), (1e9, 1_342), (100e9, 1_342)]
@@ -228,6 +229,7 @@ def test_queued_packets_take_another_path_in_order_when_their_link_is_lost():
 # --- shares of the store --------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("payload", [b"", bytes(100_000)], ids=["entries", "bytes"])
 def test_a_full_lane_leaves_room_for_other_sources_classes_and_neighbours(payload):
     """One source gets two thirds of the 3,584 entries or 56 MiB that are not reserved."""
@@ -244,6 +246,7 @@ def test_a_full_lane_leaves_room_for_other_sources_classes_and_neighbours(payloa
     assert sent(offer(harness, "other class", C, payload=bytes(5_000), priority=Priority.BULK))
 
 
+@pytest.mark.long
 def test_control_packets_have_an_eighth_of_the_store_to_themselves():
     harness = ForwarderHarness(B, LINE)
     harness.link(A)

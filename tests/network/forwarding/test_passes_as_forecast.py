@@ -53,6 +53,7 @@ def test_a_pass_that_has_moved_further_is_missed(seed):
     assert verdict(world, "g", "sat") is None
 
 
+@pytest.mark.long
 @either_dials
 @pytest.mark.parametrize("heartbeat_ns", [0, SECOND])
 def test_a_link_that_always_works_is_one_link_with_three_minutes_on_each_side(seed, heartbeat_ns):

@@ -391,6 +391,7 @@ def test_streams_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch
     ]
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(st.integers(0, 1 << 32))
 def test_letters_arrive_once_and_in_order_despite_loss_copies_delay_and_restarts(

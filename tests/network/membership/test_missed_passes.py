@@ -68,6 +68,7 @@ def test_a_satellite_is_suspect_after_one_station_and_gone_after_two(seed: int) 
     assert verdicts(world) == {"gone"}
 
 
+@pytest.mark.long
 @both_dial
 @pytest.mark.parametrize("heard_at", [5 * MINUTE - 10 * SECOND, 10 * MINUTE])
 def test_a_satellite_that_one_station_fails_to_hear_is_never_gone(seed: int, heard_at: int) -> None:
@@ -114,6 +115,7 @@ def test_a_suspect_that_awaits_a_pass_is_not_rechecked_every_second() -> None:
     assert max(waits) > 10 * SECOND
 
 
+@pytest.mark.long
 def test_a_shard_that_no_other_node_can_run_is_taken_back_after_two_missed_passes() -> None:
     first = ("east", 2 * MINUTE, 20 * SECOND)
     later = (("west", hours * HOUR, MINUTE) for hours in (1, 2))

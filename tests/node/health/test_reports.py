@@ -93,6 +93,7 @@ def test_a_healthy_mesh_has_no_report_no_row_and_no_timer() -> None:
         assert not [key for key in host.rows if key.startswith((PROBLEMS_ROW, DOSSIER_ROW))]
 
 
+@pytest.mark.long
 def test_a_filling_store_is_shown_from_the_next_pass_until_the_pass_after_its_end() -> None:
     world = passes(HOUR, 3 * HOUR, wired=["centre"])
     cid = world.store("n0", bytes(900_000))

@@ -15,6 +15,7 @@ from tests.node.recording.relayed_secrets import SECRETS, secrets_in, send_secre
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 def test_a_relay_records_no_plain_text_and_every_recording_replays(tmp_path: Path) -> None:
     homes = a, relay, b = [tmp_path / name for name in ("a", "relay", "b")]
     try:

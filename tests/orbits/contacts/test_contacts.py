@@ -159,6 +159,7 @@ def test_light_time_is_range_at_departure_over_c(iridium: Sky) -> None:
         assert plan.light_time_ns(a, b, T0) == plan.light_time_ns(b, a, T0)
 
 
+@pytest.mark.long
 def test_edges_are_inside_the_true_ones_by_less_than_1_ms(iridium: Sky) -> None:
     policy = policy_for(iridium)
     plan = build_plan(iridium, policy, T0, T0 + HOUR)
@@ -207,6 +208,7 @@ def test_grazing_edges_against_direct_bisection() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("preset", ["iridium", "S:780:86.4:66/6/2", "D:1200:70:60/6/1"])
 def test_the_plan_agrees_with_geometry_at_random_instants(preset: str) -> None:
     sky = sky_from_preset(preset, CITIES)
@@ -242,6 +244,7 @@ def test_iss_passes_over_bluffton_against_skyfield() -> None:
         assert abs(contact.finish - parse_time(f"2014-01-23T{fall}Z")) <= SECOND
 
 
+@pytest.mark.long
 def test_a_pass_shorter_than_a_step_is_found() -> None:
     """A pass is still found when the minimum elevation is raised to just below its peak."""
     sky = sky_from_preset("iridium", [find_city("London")])
@@ -372,6 +375,7 @@ def test_nearest_joins_a_shell_without_its_slots() -> None:
 
 @outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
+@pytest.mark.extended
 def test_nearest_joins_the_real_catalogue() -> None:
     import networkx
 
@@ -389,6 +393,7 @@ def test_nearest_joins_the_real_catalogue() -> None:
 
 @outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
+@pytest.mark.extended
 def test_nearest_changes_few_links_over_two_hours_and_a_block_join() -> None:
     catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     sky = sky_from_catalog(catalog)

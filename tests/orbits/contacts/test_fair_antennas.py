@@ -41,6 +41,7 @@ def linked(plan: ContactPlan) -> np.ndarray:
     return is_linked
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(30), 40, 263, 292])  # The last three need augmenting.
 def test_antennas_are_shared_equally_without_idling_or_needless_switches(seed: int) -> None:
     satellites, policy = drawn(seed)
@@ -65,6 +66,7 @@ def test_antennas_are_shared_equally_without_idling_or_needless_switches(seed: i
     assert plan.n_contacts <= 2 * stretches
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_turns_depend_on_neither_the_window_nor_the_order_of_sites(seed: int) -> None:
     satellites, policy = drawn(seed)
@@ -87,6 +89,7 @@ def test_each_satellite_of_a_train_gets_one_turn_in_a_pass() -> None:
     assert (plan.begin[1:] == plan.finish[:-1]).all()
 
 
+@pytest.mark.long
 def test_a_train_with_more_satellites_than_slots_is_served_over_several_passes() -> None:
     """A pass has about 32 slots for 80 satellites, so a day has six for each."""
     plan = build_plan(sky_with(train("s", 80, 0.02, 15.1)), FAIR, T0, T0 + 24 * HOUR)

@@ -72,6 +72,7 @@ def test_every_window_gives_the_same_links(irregular: Sky) -> None:
             assert part.open_at(at) == whole.open_at(at)
 
 
+@pytest.mark.long
 def test_a_plan_extended_from_the_last_equals_one_built_alone(irregular: Sky) -> None:
     policy = policy_for(irregular)
     last = build_plan(irregular, policy, NOON, NOON + 40 * MINUTE)
@@ -113,6 +114,7 @@ def test_links_exist_exactly_where_the_policy_allows(irregular: Sky) -> None:
     assert checked > 30
 
 
+@pytest.mark.long
 def test_the_sun_interrupts_links() -> None:
     sky = sky_of(irregular_elements())
     dark = replace(policy_for(sky), age_margin=False, sun_exclusion_deg=None)
@@ -134,6 +136,7 @@ def test_acquisition_shortens_a_contact_and_less_so_after_a_short_gap() -> None:
     assert after_acquisition(linked, 60 * SECOND).pair.tolist() == [0]
 
 
+@pytest.mark.long
 def test_contacts_shrink_as_elements_age(irregular: Sky) -> None:
     policy = replace(policy_for(irregular), sun_exclusion_deg=None, acquisition_ns=0)
     day = NOON + 24 * HOUR
@@ -187,6 +190,7 @@ def test_a_moved_satellite_changes_its_own_links_and_few_others(irregular: Sky) 
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("isl", ["fitted", "nearest"])
 @pytest.mark.parametrize("ground", ["all", "longest"])
 def test_an_updated_plan_equals_one_built_anew(isl: str, ground: str) -> None:

@@ -67,6 +67,7 @@ def test_no_pass_is_lost_by_skipping_knots(elevation_deg: float) -> None:
     assert np.array_equal(spans, ground_edge_spans(unskipped, constraints_of(policy), pairs))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("antennas", [1, 3])
 def test_the_highest_satellite_at_the_start_of_a_slot_is_held_through_it(
     sky: Sky, antennas: int
@@ -111,6 +112,7 @@ def test_no_station_holds_more_links_than_antennas(sky: Sky) -> None:
             assert all(held.count(station) <= 2 for station in set(held))
 
 
+@pytest.mark.long
 def test_windows_agree_on_the_links_held(sky: Sky) -> None:
     for ground in ("highest", "longest"):
         policy = replace(policy_for(sky), ground=ground, antennas=2)

@@ -59,6 +59,7 @@ def links_at(sky: Sky, policy: LinkPolicy, at: Instant) -> set[frozenset[str]]:
     return set(map(frozenset, graph_at(build_plan(sky, policy, at, at + SECOND), at).edges))
 
 
+@pytest.mark.long
 def test_removing_a_satellite_moves_few_links_since_rules_4() -> None:
     elements = irregular_elements()
     lost = {}
@@ -76,6 +77,7 @@ def test_rules_4_change_the_policy_code_of_catalogues_only(isl: str) -> None:
         assert (len(codes) == 1) == is_same
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("isl", "minutes"),
     [("fitted", 0), ("fitted", 10), ("fitted", 30), ("fitted", 100), ("nearest", 10)],
@@ -89,6 +91,7 @@ def test_feasible_links_stay_wherever_in_a_block_the_version_begins(isl: str, mi
     assert laser_changes(BASE, without_kept(after), policy, at).lost > 0.03 * changes.before
 
 
+@pytest.mark.long
 def test_the_counts_agree_with_the_plans_and_with_plain_geometry() -> None:
     policy = replace(policy_for(BASE), age_margin=False, acquisition_ns=0)
     turned = NewElements(replace(BASE.elements[5], raan_deg=200.0))

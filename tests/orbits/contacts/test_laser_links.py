@@ -25,6 +25,7 @@ def lengths_km(plan: ContactPlan, at: int) -> np.ndarray:
     return np.array([plan.light_time_ns(a, b, at) for a, b in ends]) / SECOND * SPEED_OF_LIGHT_KM_S
 
 
+@pytest.mark.long
 def test_formation_links_its_nearest_satellites_and_stays_connected() -> None:
     plan = plan_of("suncatcher", 100)
     assert np.median(lengths_km(plan, WALKER_EPOCH)) < 0.2

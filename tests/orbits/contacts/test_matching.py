@@ -58,6 +58,7 @@ def match_in_three_passes(rows: list[tuple[int, int, int]], free: list[int]) -> 
 free_of = st.lists(st.integers(0, 4), min_size=N, max_size=N)
 
 
+@pytest.mark.long
 @given(pairs(), free_of)
 def test_sides_are_matched_as_in_three_plain_passes(
     rows: list[tuple[int, int, int]], free: list[int]
@@ -100,6 +101,7 @@ def test_more_pairs_than_one_batch_are_matched_correctly() -> None:
     assert result.tolist() == matched
 
 
+@pytest.mark.long
 @given(pairs(), free_of)
 def test_any_terminals_are_matched_in_order(
     rows: list[tuple[int, int, int]], free: list[int]
@@ -114,6 +116,7 @@ def test_any_terminals_are_matched_in_order(
     assert match(i, j, np.array(free, dtype=np.int8)).tolist() == matched
 
 
+@pytest.mark.long
 @given(pairs())
 def test_connected_components_equal_those_of_networkx(rows: list[tuple[int, int, int]]) -> None:
     graph = networkx.Graph([(i, j) for i, j, _ in rows])
@@ -123,6 +126,7 @@ def test_connected_components_equal_those_of_networkx(rows: list[tuple[int, int,
     assert parts(i, j, N).tolist() == [first[node] for node in range(N)]
 
 
+@pytest.mark.long
 @given(
     st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9), st.integers(1, 3))),
     st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9), st.integers(1, 3))),

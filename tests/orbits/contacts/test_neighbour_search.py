@@ -37,6 +37,7 @@ def orbits_at(sky: Sky, at: int) -> Orbits:
     return Orbits(out, along, np.cross(out, along), radius, sky.satellites.mean_motions_rad_s())
 
 
+@pytest.mark.long
 def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
     """The candidate pairs match those found from distances sampled over a whole orbit."""
     sky = sky_from_preset("kuiper-3")

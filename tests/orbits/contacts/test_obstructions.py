@@ -56,6 +56,7 @@ def roof(tmp_path):
     return load_stations(["Roof=48.5,-123.4@roof.json"], tmp_path)[0]
 
 
+@pytest.mark.long
 def test_the_plan_lacks_the_seconds_in_which_skyfield_sees_the_satellite_behind_the_trees(roof):
     sky = sky_from_catalog(parse_catalog("ISS\n" + "\n".join(ISS)), [roof])
     policy = LinkPolicy(isl="nearest", min_elevation_deg=12)

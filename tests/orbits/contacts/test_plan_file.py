@@ -88,6 +88,7 @@ def test_sites_are_compared_by_name_whatever_their_order() -> None:
         diff_plans(old, plan_from_contacts(kinds, [(0, 1, 0, 50)], 1, (0, 100)))
 
 
+@pytest.mark.long
 def test_a_plan_of_old_elements_survives_encoding() -> None:
     """The margin for old elements is whole milliseconds, because plan files store no fractions."""
     sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"]).sky

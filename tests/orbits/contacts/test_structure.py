@@ -41,6 +41,7 @@ def test_walker_shells_of_a_preset_are_recognised(name: str) -> None:
     assert structure.planes == sum(planes for _, _, planes in named)
 
 
+@pytest.mark.long
 @outside_data.needs(outside_data.STARLINK, "catalog/oneweb-2025-09-23.tle")
 @pytest.mark.parametrize(
     ("name", "shells", "in_shells", "in_planes", "planes"),

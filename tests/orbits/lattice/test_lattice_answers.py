@@ -81,6 +81,7 @@ def test_a_laser_link_ends_by_drift_only_between_two_shells() -> None:
     assert "orbits" in reasons and len(reasons) > 1
 
 
+@pytest.mark.long
 def test_a_station_without_satellites_is_told_when_it_gets_one() -> None:
     lattice = lattice_of("D:725:98.3:5565/1/0")
     london = lattice.index_of("London")

@@ -72,6 +72,7 @@ def test_links_keep_their_limits_by_the_skys_own_propagator(name: str, rules: di
         assert lowest_km >= EARTH_RADIUS_KM + policy.grazing_altitude_km
 
 
+@pytest.mark.long
 def test_a_terminal_is_idle_during_acquisition_of_a_new_peer() -> None:
     lattice = lattice_of("kuiper")
     sites = np.arange(0, lattice.n_satellites, 9)

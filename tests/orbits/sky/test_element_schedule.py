@@ -90,6 +90,7 @@ def skies(updates: list[ElementUpdate], now: Instant = T0) -> list[str]:
     return [schedule.sky_at(tick(n)).digest for n in range(5)]
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(updates_of, st.randoms(use_true_random=False))
 def test_the_order_of_updates_does_not_matter(updates: list[ElementUpdate], random: object) -> None:
@@ -125,6 +126,7 @@ published_updates = st.builds(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(
     st.lists(published_updates, max_size=6), st.randoms(use_true_random=False), st.integers(0, 3)

@@ -213,6 +213,7 @@ def test_check_elements_only_passes_orbits(value: float, name: str) -> None:
     assert 0 <= e.eccentricity < 1 and e.mean_motion_rev_day > 0
 
 
+@pytest.mark.long
 @given(st.lists(st.one_of(st.text(), st.sampled_from([*ISS, *VANGUARD])), max_size=8), st.data())
 def test_no_text_breaks_the_parser(lines: list[str], data: st.DataObject) -> None:
     if lines:

@@ -117,6 +117,7 @@ def test_the_set_of_each_instant_counts_and_no_other_enters_the_digest() -> None
     assert "no elements from before that time" in both.warnings(T0 - HOUR)[-1]
 
 
+@pytest.mark.long
 def test_a_scenario_has_its_own_stations_and_names_a_bad_set(tmp_path: Path) -> None:
     (tmp_path / "sky.tle").write_text(TLE.replace(LINES[2], LINES[2].replace(" 87.", " 86.")))
     (tmp_path / "own.csv").write_text(STATIONS, "utf-8")

@@ -197,6 +197,7 @@ def resum(line: str) -> str:
     return line[:68] + str(checksum(line))
 
 
+@pytest.mark.long
 @outside_data.needs(outside_data.STARLINK)
 def test_three_bad_sets_of_the_real_catalogue_cost_three() -> None:
     lines = outside_data.path(outside_data.STARLINK).read_text().splitlines()

@@ -77,6 +77,7 @@ def test_the_frame_of_2000_against_skyfield() -> None:
         assert converted[1][0] == pytest.approx(raw[1], abs=1e-8)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("system", ["TAI", "TT", "GPS"])
 def test_time_systems_against_astropy(system: str) -> None:
     from astropy.time import Time, TimeDelta
@@ -98,6 +99,7 @@ def test_time_systems_against_astropy(system: str) -> None:
         assert abs(utc - parse_time(moment.utc.isot + "Z")) < 2_000_000
 
 
+@pytest.mark.long
 def test_an_orbit_is_the_same_in_every_frame_and_time_system() -> None:
     nodes = grid(31)
     at = random_instants(20) // 2 + T0 // 2

@@ -65,6 +65,7 @@ def test_ranges_are_those_of_its_scripts(name: str, ground_km: float, isl_km: fl
     assert shell.isl_range_max_km == pytest.approx(isl_km, abs=5e-4)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "low_km", "high_km"),
     [

@@ -57,6 +57,7 @@ def test_both_notations_give_the_same_states(notations: tuple[str, str]) -> None
         assert np.allclose(ours, expected, rtol=0, atol=1e-6, equal_nan=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "after", "code"),
     [

@@ -58,6 +58,7 @@ TILTS_DEG = {340: 96.814, 500: 97.402, 650: 97.986, 1000: 99.479, 1400: 101.427,
 """The expected sun-synchronous inclination, keyed by altitude in km."""
 
 
+@pytest.mark.long
 def test_every_group_has_the_total_of_its_filing() -> None:
     groups = {name: c.shells for name, c in CONSTELLATIONS.items() if name not in PRESETS}
     assert {name: sum(s.total for s in shells) for name, shells in groups.items()} == TOTALS
@@ -133,6 +134,7 @@ def test_a_cluster_stays_within_a_kilometre_and_ninety_metres_apart() -> None:
 # --- phasing -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["starlink-1", "starlink-3", "telesat-1", "kuiper-3", "oneweb"])
 def test_closest_approach_against_dense_sampling_of_the_orbit(name: str) -> None:
     shell = PRESETS[name]

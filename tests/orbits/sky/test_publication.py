@@ -64,6 +64,7 @@ def random_change(rng, now):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_compaction_never_changes_the_sky_from_now_on(seed):
     rng = Random(seed)

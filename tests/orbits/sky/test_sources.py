@@ -166,6 +166,7 @@ def test_more_states_than_fit_are_refused(monkeypatch: pytest.MonkeyPatch) -> No
     assert caught.value.code == "ephemeris-too-large"
 
 
+@pytest.mark.long
 @given(st.booleans(), st.integers(0, 2_500), st.text(max_size=6))
 def test_no_change_to_a_table_breaks_its_reader(operator: bool, at: int, change: str) -> None:
     text = OPERATOR if operator else OEM
@@ -179,6 +180,7 @@ def test_no_change_to_a_table_breaks_its_reader(operator: bool, at: int, change:
         assert positions.shape[2] == 3
 
 
+@pytest.mark.long
 def test_laser_links_from_tables_equal_those_from_elements() -> None:
     """Links agree up to the tables' ends, although the search for pairs looks half a day beyond."""
     from meshd.orbits.contacts import policy_for

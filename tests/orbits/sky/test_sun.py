@@ -30,6 +30,7 @@ def apparent_sun(instants: list[int]) -> FloatArray:
     return np.asarray(apparent / np.linalg.norm(apparent, axis=0)).T
 
 
+@pytest.mark.long
 def test_the_sun_against_de421_within_a_hundredth_of_a_degree() -> None:
     first = parse_time("1990-01-01")
     last = parse_time("2050-01-01")

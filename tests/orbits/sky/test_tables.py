@@ -63,6 +63,7 @@ def test_mean_motion_of_a_table_is_that_of_its_elements(hours: int, rel: float) 
     assert motions == pytest.approx(Sgp4.of(elements).mean_motions_rad_s(), rel=rel)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("method", "degree"), [("HERMITE", 3), ("HERMITE", 7), ("LAGRANGE", 5), ("LAGRANGE", 8)]
 )

@@ -50,6 +50,7 @@ def test_gmst_is_smooth_at_the_nanosecond() -> None:
     assert np.abs(steps - 7.2921158e-11).max() < 2e-12
 
 
+@pytest.mark.long
 @given(INSTANTS)
 def test_time_text_round_trips_to_the_millisecond(at: int) -> None:
     assert parse_time(format_time(at)) == at // MILLISECOND * MILLISECOND

@@ -171,6 +171,7 @@ def test_an_unknown_city_offers_the_nearest() -> None:
     assert caught.value.code == "unknown-city" and "London" in caught.value.message
 
 
+@pytest.mark.long
 @given(st.one_of(st.text(), st.text(st.characters(codec="ascii"))))
 @example("㏗")  # has capitals only after Unicode decomposition
 def test_a_folded_name_is_words_joined_by_hyphens_and_stays_so(name: str) -> None:

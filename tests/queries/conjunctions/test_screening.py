@@ -78,6 +78,7 @@ def assert_same_as_brute_force(elements, length, distance_km, at_least):
         assert ours[3] == pytest.approx(theirs[3], abs=1e-4)
 
 
+@pytest.mark.long
 def test_screening_finds_what_brute_force_finds():
     assert_same_as_brute_force(crowd(1, 100), 70 * MINUTE + 30 * SECOND, 100.0, at_least=30)
 
@@ -110,6 +111,7 @@ def test_docked_and_decayed_objects_are_named_instead_of_listed():
 
 @outside_data.needs("data/socrates/pairs.omm.json", "data/socrates/expected.csv")
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_twenty_socrates_events_are_reproduced():
     pairs = [str(DATA / "socrates" / "pairs.omm.json")]
     report = screen_files(pairs, [], "2026-03-09T18:00:00Z", 174 * HOUR, 1.0)

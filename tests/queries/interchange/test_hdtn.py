@@ -85,6 +85,7 @@ def test_random_plans_give_the_earliest_arrival_in_the_fewest_hops(seed: int) ->
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @outside_data.needs("data/hdtn/*.json*")
 def test_nasas_plans_give_the_earliest_arrival_in_the_fewest_hops() -> None:
     for path in sorted(NASA_PLANS.iterdir()):

@@ -146,6 +146,7 @@ def test_only_changes_are_written(folder: Path) -> None:
         assert len(bandwidths) == (0 if at else 1256)
 
 
+@pytest.mark.long
 def test_the_static_files_equal_those_of_satgenpy(folder: Path) -> None:
     lines = (folder / "tles.txt").read_text().splitlines()
     assert lines[0] == "34 34" and lines[1].split()[1] == "0" and len(lines) == 1 + 3 * 1156
@@ -198,6 +199,7 @@ def test_a_folder_states_the_greatest_length_of_its_links() -> None:
     assert files["ground_stations.basic.txt"].splitlines()[-1].startswith("100,Oslo,")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "apart_ms"),
     [("iridium", 0.3), ("starlink-1", 0.3), ("starlink-4", 0.3), ("telesat", 3)],
@@ -253,6 +255,7 @@ def test_no_laser_is_longer_than_its_folder_allows(name: str) -> None:
         assert 1e3 * away.max() < limit_m
 
 
+@pytest.mark.long
 def test_plans_that_hypatia_cannot_represent_are_refused() -> None:
     london = [find_city("London")]
     sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"], london).sky

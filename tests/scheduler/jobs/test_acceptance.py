@@ -207,6 +207,7 @@ def test_a_withdrawal_without_a_quorum_is_not_reported_until_it_commits():
     assert not world.recorder.jobs[job].reports["offered"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sink", ["a", "c"])
 def test_a_sink_that_returns_with_an_empty_disk_gets_all_results_again(sink):
     world = full_mesh()

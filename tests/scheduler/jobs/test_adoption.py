@@ -60,6 +60,7 @@ def test_runs_continue_under_the_next_leader() -> None:
     check_recovery(world)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("down_s", [1, 5])
 @pytest.mark.parametrize("guardian_count", [1, 3])
 def test_runs_continue_when_their_leader_is_soon_back(down_s: int, guardian_count: int) -> None:
@@ -130,6 +131,7 @@ def test_a_checkpoint_reaches_the_next_leader() -> None:
     assert status(world, job) is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_a_job_that_is_cancelled_under_the_next_leader_stops() -> None:
     world = ring()
     job = submit_long(world)

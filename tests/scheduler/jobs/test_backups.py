@@ -48,6 +48,7 @@ def finish(world, job):
     return round((view.row.ended_at - view.row.submitted_at) / SECOND), view
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "changes", "seconds", "copies"),
     [
@@ -63,6 +64,7 @@ def test_a_straggler_gets_one_backup_after_twice_the_usual_time(kind, changes, s
     assert (took, len(view.row.copies)) == (seconds, copies)
 
 
+@pytest.mark.long
 def test_a_slow_node_is_avoided_and_is_used_again_after_it_has_recovered():
     world = star_with_a_slow_node()
     finish(world, submit(world))
@@ -73,6 +75,7 @@ def test_a_slow_node_is_avoided_and_is_used_again_after_it_has_recovered():
     assert world.node("a").scheduler.loads.speeds.slowness(world.host("e").id, world.now) == 1
 
 
+@pytest.mark.long
 def test_a_later_stage_takes_the_output_of_the_backup_and_the_straggler_is_stopped():
     world = star_with_a_slow_node()
     first = tuple(ShardSpec(command=(name,)) for name in NAMES)
@@ -95,6 +98,7 @@ def test_a_straggler_finishes_by_itself_if_its_backup_is_lost():
     assert (took, len(view.row.copies)) == (100, 1)
 
 
+@pytest.mark.long
 def test_a_job_with_a_backup_completes_after_its_coordinator_restarts():
     world = star_with_a_slow_node()
     job = submit(world, guardians=1)
@@ -125,6 +129,7 @@ def test_a_turn_of_a_service_gets_no_backup():
     assert world.node("a").scheduler.find(job).row.copies == ()
 
 
+@pytest.mark.long
 def test_shards_that_all_exceed_their_estimate_get_no_backups():
     world = star_with_a_slow_node()
     for name in NAMES:
@@ -133,6 +138,7 @@ def test_shards_that_all_exceed_their_estimate_get_no_backups():
     assert (took, view.row.copies) == (50, ())
 
 
+@pytest.mark.long
 def test_no_backups_start_while_most_runs_are_late():
     world = star_with_a_slow_node()
     for name in "bcd":

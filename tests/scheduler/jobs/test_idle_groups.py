@@ -53,6 +53,7 @@ def messages_in(world, sent, seconds):
     return dict(sent)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [10, 40])
 def test_idle_groups_share_one_heartbeat_for_each_follower(sent, count):
     world = full_mesh()
@@ -60,6 +61,7 @@ def test_idle_groups_share_one_heartbeat_for_each_follower(sent, count):
     assert messages_in(world, sent, 10) == {"NodeHeartbeat": 10, "NodeHeartbeatReply": 10}
 
 
+@pytest.mark.long
 def test_a_timer_costs_a_guardian_the_same_calls_however_many_jobs_wait():
     def calls(count):
         world = full_mesh()
@@ -75,6 +77,7 @@ def test_a_timer_costs_a_guardian_the_same_calls_however_many_jobs_wait():
     assert calls(40) == calls(10)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("elections_max", [128, 3])
 def test_a_lost_leader_of_idle_groups_is_replaced_within_the_election_timeout(
     sent, monkeypatch, elections_max
@@ -99,6 +102,7 @@ def test_a_node_without_a_quorum_runs_only_a_few_elections_at_a_time(sent, monke
     assert 0 < messages_in(world, sent, 5)["RequestVote"] <= 5 * 2 * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_idle_groups_keep_their_leader_and_fall_quiet_again_after_a_restart(sent, name):
     world = full_mesh()
@@ -124,6 +128,7 @@ def test_a_group_whose_leader_steps_down_in_silence_elects_another(sent):
     assert all(leaders(world, other) == ["a"] for other in others)
 
 
+@pytest.mark.long
 def test_a_lost_follower_of_idle_groups_is_replaced():
     world = full_mesh("abcd")
     jobs = waiting_jobs(world)
@@ -133,6 +138,7 @@ def test_a_lost_follower_of_idle_groups_is_replaced():
     assert all(guardians_at(world, "a", job) == sorted({*"abcd"} - {lost}) for job in jobs)
 
 
+@pytest.mark.long
 def test_a_follower_that_cannot_be_replaced_gets_no_appends_until_it_returns(sent):
     world = full_mesh()
     jobs = waiting_jobs(world)
@@ -192,6 +198,7 @@ def test_ended_groups_are_evicted_long_before_they_fill_a_guardian(monkeypatch):
     assert list(world.node("b").scheduler.replicator.replicas) == jobs[2:]
 
 
+@pytest.mark.long
 def test_a_follower_that_returns_with_an_earlier_release_and_no_disk_gets_its_jobs(
     sent, monkeypatch
 ):

@@ -67,6 +67,7 @@ class Cluster:
         return self.coordinator.wait_of(JobId(job), self.world.now)
 
 
+@pytest.mark.long
 def test_waiting_jobs_start_by_priority_and_then_by_age():
     cluster = Cluster()
     cluster.fill(0.2, priority=9)
@@ -90,6 +91,7 @@ def test_an_urgent_job_passes_a_full_queue_whichever_coordinator_filled_it(at):
     assert cluster.started == ["filler", "urgent", "urgent", "urgent", "filler"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", ["a", "c"])
 def test_a_second_user_takes_turns_with_one_who_has_filled_every_queue(at):
     cluster = Cluster()
@@ -102,6 +104,7 @@ def test_a_second_user_takes_turns_with_one_who_has_filled_every_queue(at):
     assert cluster.started[:14].count("second") == 4
 
 
+@pytest.mark.long
 def test_a_waiting_job_knows_its_place_and_when_it_starts():
     cluster = Cluster()
     cluster.fill(2.0)
@@ -133,6 +136,7 @@ def test_jobs_that_differ_but_need_the_same_nodes_share_one_timer(changes):
     assert {job.name for job in jobs if job.place_at is not None} - {"job1"} == {"job0"}
 
 
+@pytest.mark.long
 def test_users_for_whom_full_nodes_make_no_more_room_wait_in_the_line():
     cluster = Cluster("bd", check_invariants=False)
     cluster.submit("filler", 2 * (QUEUE_MAX + 1), 1_000.0, user="heavy")
@@ -146,6 +150,7 @@ def test_users_for_whom_full_nodes_make_no_more_room_wait_in_the_line():
     assert cluster.wait_of("job11").reason is WaitReason.TURN
 
 
+@pytest.mark.long
 def test_jobs_in_lines_that_share_a_node_start_by_age_and_know_when():
     cluster = Cluster(check_invariants=False)
     cluster.fill(1.0)
@@ -197,6 +202,7 @@ def test_jobs_that_no_node_may_run_hold_up_no_others():
     assert (wait.reason, wait.jobs_ahead, wait.starts_at) == (WaitReason.NODE, 2, None)
 
 
+@pytest.mark.long
 def test_the_queue_moves_on_when_its_first_jobs_are_cancelled_or_expire():
     cluster = Cluster()
     cluster.fill(0.2)
@@ -209,6 +215,7 @@ def test_the_queue_moves_on_when_its_first_jobs_are_cancelled_or_expire():
     assert cluster.coordinator.find("expired").row.code == "deadline"
 
 
+@pytest.mark.long
 def test_waiting_jobs_keep_their_order_through_a_restart():
     cluster = Cluster()
     cluster.fill(0.5, at="c")
@@ -226,6 +233,7 @@ def test_waiting_jobs_keep_their_order_through_a_restart():
     assert {view.row.status for view in coordinator.view()} == {JobStatus.COMPLETED}
 
 
+@pytest.mark.long
 def test_waiting_costs_the_same_for_ten_times_the_jobs():
     def calls(count):
         cluster = Cluster(check_invariants=False)

@@ -55,6 +55,7 @@ def test_a_shard_that_ends_within_the_pass_does_go_up() -> None:
     assert ended_s(world, job) == 5 + 3 * 40
 
 
+@pytest.mark.long
 def test_satellites_out_of_contact_get_what_they_can_bring_down_in_time() -> None:
     """The passes at 100 s and 200 s take two shards each, which come down at 700 s and 800 s."""
     world = fleet({}, a=100, b=200)
@@ -67,6 +68,7 @@ def test_satellites_out_of_contact_get_what_they_can_bring_down_in_time() -> Non
     assert ended_s(world, job) == 800
 
 
+@pytest.mark.long
 def test_shards_do_not_queue_beside_idle_nodes_while_their_sink_is_out_of_contact() -> None:
     names = ["ground", "a", "b", "c", "sink"]
     rows = [*((0, site, 0, HOUR) for site in (1, 2, 3)), (0, 4, 300 * SECOND, HOUR)]
@@ -110,6 +112,7 @@ def test_one_renewal_waits_for_the_pass_and_nothing_else_is_sent_into_the_gap() 
     assert ended_s(world, job) == 1_200
 
 
+@pytest.mark.long
 def test_inputs_that_need_two_passes_are_predicted_to() -> None:
     world = fleet({"ground": 0}, sat=100)
     job = submit(world, 2, 10, input_bytes=40 * RATE_BYTES)
@@ -120,6 +123,7 @@ def test_inputs_that_need_two_passes_are_predicted_to() -> None:
     assert 729 <= ended_s(world, job) <= 745
 
 
+@pytest.mark.long
 def test_an_offer_waits_until_the_inputs_that_were_booked_before_it_have_gone_up() -> None:
     """Fetched together, neither input would be complete in the first pass."""
     world = fleet({"ground": 0}, sat=100)
@@ -190,6 +194,7 @@ def test_a_restarted_coordinator_awaits_the_rare_renewals_of_a_thin_route(run_s:
     assert world.job(job).row.status.value == "completed"
 
 
+@pytest.mark.long
 def test_short_shards_wait_for_room_in_contact_rather_than_for_a_pass() -> None:
     world = fleet({}, sat=500)
     job = submit(world, 100, 1)

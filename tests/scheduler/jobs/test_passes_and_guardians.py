@@ -101,6 +101,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Instant, str, str]]:
     return messages
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end_ms", [0, 2, 5, 1_000])
 @pytest.mark.parametrize("restarted", ["", "a", "b"])
 def test_guardians_behind_a_gap_are_quiet_and_keep_their_places(
@@ -125,6 +126,7 @@ def test_guardians_behind_a_gap_are_quiet_and_keep_their_places(
     assert guardians(world, "a", job) == before and is_completed(world, job)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("error", "length_s"), [*HARD_CASES, ("ends-120-early", 150)])
 def test_a_leader_on_board_keeps_its_place_when_a_pass_differs_from_its_prediction(
     sent: list[tuple[Instant, str, str]], error: str, length_s: int
@@ -139,6 +141,7 @@ def test_a_leader_on_board_keeps_its_place_when_a_pass_differs_from_its_predicti
     assert guardians(world, "s", job) == "ghs"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ahead", ["h", "gs"])
 def test_a_guardian_whose_clock_shifts_the_leaders_passes_starts_no_election(
     sent: list[tuple[Instant, str, str]], ahead: str
@@ -166,6 +169,7 @@ def test_a_leader_is_replaced_once_it_has_missed_two_passes(
     assert world.recorder.jobs[job].reports["taken-over"] == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deadline_s", [200, 10_000])
 def test_a_leader_that_a_failure_cuts_off_until_a_later_contact_is_replaced(
     deadline_s: int,

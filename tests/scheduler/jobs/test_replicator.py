@@ -89,6 +89,7 @@ def test_results_stay_with_the_leader_where_their_sink_is_lost_for_good() -> Non
     assert len(view.row.sinks) == 1
 
 
+@pytest.mark.long
 def test_a_job_for_a_sink_that_is_already_lost_completes() -> None:
     world = ring()
     world.kill("c")

@@ -19,6 +19,7 @@ SHARDS = 600
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("victim", "at"), [("b", "5.41s"), ("b", "5.43s"), ("a", "5.9s")])
 def test_a_batch_that_is_half_done_gives_each_shard_one_result(victim: str, at: str) -> None:
     job = Submit(

@@ -163,6 +163,7 @@ def submit_long(world: World, guardians: int = 0, sink: str = "a") -> JobId:
     return world.submit("a", spec)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_resumed_shard_ends_sooner_than_one_started_anew(restarts: bool) -> None:
     """The holder is lost after 45 s. With `restarts`, the coordinator is also down for 1 s."""

@@ -106,6 +106,7 @@ def test_a_queued_shard_does_not_start_on_a_damaged_input() -> None:
     assert_completed_at_no_cost(world, job)
 
 
+@pytest.mark.long
 def test_a_damaged_input_on_the_coordinator_comes_from_a_guardian() -> None:
     world = ring("abc")
     world.submit(
@@ -313,6 +314,7 @@ def submit_bare(world: World, home: str, shards: int) -> JobId:
     return job
 
 
+@pytest.mark.long
 def test_a_removal_spares_the_results_of_another_home_with_the_same_id() -> None:
     world = ring("abc")
     job = submit_bare(world, "a", 1)
@@ -482,6 +484,7 @@ def test_a_result_without_a_date_counts_from_the_first_start() -> None:
 # --- wrong clocks ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("offset_ns", [YEARS_NS, -YEARS_NS])
 def test_a_wrong_clock_neither_fails_a_job_nor_deletes_a_result(

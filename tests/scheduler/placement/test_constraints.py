@@ -97,6 +97,7 @@ def test_constraints_on_labels_operator_and_nodes(
     assert allowed(plan, request_for(placement)) == expected
 
 
+@pytest.mark.long
 def test_over_a_region_for_the_whole_run(plan: ContactPlan) -> None:
     """The reference is the angle between satellite and city at every second of the run."""
     assert plan.trajectory is not None

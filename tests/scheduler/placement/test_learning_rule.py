@@ -71,6 +71,7 @@ def holders(world, at="a", **keys):
     return "".join(world.name_of(shard.row.holder) for shard in shards)
 
 
+@pytest.mark.long
 def test_each_node_has_its_own_instance_which_starts_empty_after_a_restart():
     world = line_of_four(IN_TURN)
     assert [holders(world, at) for at in "aada"] == ["b", "c", "b", "d"]
@@ -88,6 +89,7 @@ def test_an_explanation_does_not_call_the_rule():
     assert holders(world) == "d"
 
 
+@pytest.mark.long
 def test_the_generator_depends_on_the_seed_and_on_the_node():
     runs = [(1, "a"), (1, "a"), (2, "a"), (1, "d")]
     first, *others = (holders(line_of_four(RANDOM, seed), at, shards=10) for seed, at in runs)

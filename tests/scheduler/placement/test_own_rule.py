@@ -31,6 +31,7 @@ def test_the_choice_of_the_rule_is_final_although_other_nodes_are_idle():
     assert len(others) == 3
 
 
+@pytest.mark.long
 def test_tiny_shards_are_not_batched_past_the_rule():
     source = (
         "def place(view, shard):\n    return next((n for n in view.nodes if n.name == 'c'), None)"
@@ -39,6 +40,7 @@ def test_tiny_shards_are_not_batched_past_the_rule():
     assert (job.row.status.value, set(holders(world, job))) == ("completed", {"c"})
 
 
+@pytest.mark.long
 def test_the_view_includes_the_shards_that_were_just_placed():
     world, job = run_job(EARLIEST, shards=4)
     assert holders(world, job) == list("abcd")

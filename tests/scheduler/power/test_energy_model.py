@@ -53,6 +53,7 @@ def test_collected_energy_is_used_lost_or_stored(
     assert min(step.used_j, step.lost_j, step.drawn_j) >= -1e-12 * scale_j
 
 
+@pytest.mark.long
 @given(craft=crafts, start=st.floats(200, 400), load=st.floats(0, 1.5), seconds=st.floats(1, 1e5))
 def test_temperature_against_scipy(
     craft: Spacecraft, start: float, load: float, seconds: float

@@ -108,6 +108,7 @@ def test_a_restart_keeps_the_heat_of_both_bodies():
     assert after.state.temperature_k > saved.temperature_k
 
 
+@pytest.mark.long
 def test_a_scenario_with_a_file_gives_the_run_of_the_same_built_in_spacecraft(tmp_path):
     bench = SPACECRAFT["bench"]
     (tmp_path / "same.toml").write_text(text_of(bench))

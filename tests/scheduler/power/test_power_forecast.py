@@ -26,6 +26,7 @@ def supply(
     return solar
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "charge", "temperature_k"),
     [("odc", 0.85, 293.0), ("odc", 0.72, 350.0), ("cubesat", 0.6, 293.0), ("cubesat", 1.0, 352.0)],

@@ -117,6 +117,7 @@ def test_no_shard_starts_in_an_endless_night() -> None:
     assert solar.earliest(SECOND, 0) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["bench", "odc", "cubesat"])
 def test_under_random_load_a_battery_stays_above_its_floor(name: str) -> None:
     craft = SPACECRAFT[name]

@@ -115,6 +115,7 @@ def geometry_of(code, start, end):
     return PlanGeometry(build_plan(sky, replace(policy_for(sky), isl="none"), start, end))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("code", "hours"), [("D:550:53:12/3/1", 4), ("D:8000:0:12/1/0", 12)])
 @pytest.mark.parametrize("craft", [CRAFT, replace(CRAFT, array_w=65.0, battery_wh=20.0)])
 def test_the_starting_charge_is_that_after_hours_of_idle_flight(code, hours, craft):

@@ -53,6 +53,7 @@ def random_fault(cluster: RaftCluster) -> None:
     cluster.run(rng.choice((0.01, 0.1, 1, 5, 20)), deaths=rng.choice((0, 0, 0.02)))
 
 
+@pytest.mark.long
 def test_no_committed_result_changes_or_is_lost_under_random_faults() -> None:
     terms = 0
     for seed in range(60):

@@ -236,6 +236,7 @@ INSTANTS = st.integers(1, int(SECONDS_MAX) * SECOND - 1)
 """A strategy for any time, in nanoseconds, within the clock's supported range."""
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(instants=st.lists(INSTANTS, min_size=1, max_size=8), odd=st.floats(1e-12, 1e3))
 def test_a_sleep_to_an_instant_ends_exactly_at_it(instants: list[int], odd: float) -> None:

@@ -144,6 +144,7 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_process_that_dies_is_named_and_nothing_is_left(homes: Path) -> None:
     found: list[int] = []
 
@@ -162,6 +163,7 @@ def test_a_process_that_dies_is_named_and_nothing_is_left(homes: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_what_a_daemon_refuses_reaches_whoever_asked() -> None:
     async def lie(mesh: RealMesh, runner: ScenarioRunner) -> None:
         await mesh.act(Tell(nodes="a", lie="forged"))
@@ -171,6 +173,7 @@ def test_what_a_daemon_refuses_reaches_whoever_asked() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_cut_a_pause_and_a_skew_reach_the_daemons_of_other_processes() -> None:
     async def harm(mesh: RealMesh, runner: ScenarioRunner) -> None:
         await runner.run_until(mesh.start + 3 * SECOND)
@@ -194,6 +197,7 @@ def test_a_cut_a_pause_and_a_skew_reach_the_daemons_of_other_processes() -> None
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_an_error_in_an_experiment_ends_its_processes(homes: Path) -> None:
     async def stumble(mesh: RealMesh, runner: ScenarioRunner) -> None:
         raise InputError("stumbled", "here")
@@ -222,6 +226,7 @@ def test_what_it_cannot_do_is_refused(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -242,6 +247,7 @@ def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
     ],
 )
 @pytest.mark.long
+@pytest.mark.extended
 def test_interrupted_it_leaves_no_process_and_no_home(homes: Path, number: signal.Signals) -> None:
     run = [sys.executable, "-m", "sim.cli", "run", "three-drivers", "--driver", "real", "--no-out"]
     with subprocess.Popen(run, stderr=subprocess.PIPE, text=True) as controller:

@@ -75,6 +75,7 @@ async def wait(mesh: SimulatedMesh, seconds: float) -> None:
     await mesh.run_until(mesh.now + round(seconds * SECOND))
 
 
+@pytest.mark.long
 def test_packets_and_pings_take_the_light_time_and_no_more() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -117,6 +118,7 @@ def test_the_real_clock_starts_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_one_seed_is_one_trace_and_another_seed_another() -> None:
     scenario = a_line(
         timeline=(
@@ -197,6 +199,7 @@ def test_who_is_asleep_starts_when_told() -> None:
     with_mesh(scenario, body)
 
 
+@pytest.mark.long
 def test_lossy_links_lose_nothing_but_time() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 5)
@@ -265,6 +268,7 @@ async def arrival(mesh: SimulatedMesh, seconds: float, **words: Any) -> float | 
     return None if took is None else took / SECOND
 
 
+@pytest.mark.long
 def test_nothing_passes_a_cut_until_it_is_mended() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -326,6 +330,7 @@ def test_what_a_bad_link_loses_comes_late_and_a_good_one_again_does_not() -> Non
     with_mesh(a_line(duration="60s"), body)
 
 
+@pytest.mark.long
 def test_after_recovery_all_is_as_it_was() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)

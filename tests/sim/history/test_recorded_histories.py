@@ -35,6 +35,7 @@ def operations_in(*timeline, **changes):
     return Operations.from_history(history)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("bug", "promise"),
     [

@@ -45,6 +45,7 @@ def test_an_expectation_about_load_needs_no_whole_nodes():
     assert (result.mode, result.met) == ("paths", True)
 
 
+@pytest.mark.long
 def test_all_modes_measure_the_same_load_and_queues():
     def figures(mode: str) -> tuple[object, ...]:
         text = f'mode = "{mode}"\n' + RELAYED + flow(120, 40, lifetime="1s")

@@ -45,6 +45,7 @@ def test_percentiles_of_finished_items_are_nearest_rank(count):
         assert durations(range(count)).percentile(percent) == Percentile(expected)
 
 
+@pytest.mark.long
 def test_no_percentile_improves_through_failed_or_unfinished_items():
     for seed in range(300):
         finished, unfinished, failed = drawn(seed)

@@ -292,6 +292,7 @@ CASES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", CASES)
 def test_metrics_have_the_values_worked_out_by_hand(name):
     case = CASES[name]

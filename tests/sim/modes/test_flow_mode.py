@@ -101,6 +101,7 @@ def link_bytes(outcome: Outcome) -> float:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("case", CASES)
 def test_job_ends_as_it_does_piece_by_piece(case: str) -> None:
     full = run_in("full", CASES[case])
@@ -175,6 +176,7 @@ def test_flow_is_counted_for_the_ledger_and_in_the_traffic_of_each_link() -> Non
     assert sent == pytest.approx([len(data)] * 2, rel=0.02)
 
 
+@pytest.mark.long
 def test_report_says_that_flows_were_used_and_a_seed_gives_one_trace() -> None:
     keys = {**CABLES, "jobs": [job(1_000_000, 3)]}
     outcome = run_in("flows", keys)

@@ -94,6 +94,7 @@ def test_folders_that_are_copied_together_are_one_sweep() -> None:
     assert "3 of 3 were run before" in sweep("0..2").stderr
 
 
+@pytest.mark.long
 def test_what_an_ended_sweep_has_left_is_used_or_cleared() -> None:
     sweep("0..2")
     runs = Path("r/as-written")
@@ -109,6 +110,7 @@ def test_what_an_ended_sweep_has_left_is_used_or_cleared() -> None:
     assert cli.invoke(app, ["compare", "r", "r"]).exit_code == 0
 
 
+@pytest.mark.long
 def test_runs_of_an_earlier_scenario_are_kept_and_not_counted() -> None:
     sweep("0..1")
     Path("pair.toml").write_text(PAIR.replace("count = 5", "count = 6"))
@@ -118,6 +120,7 @@ def test_runs_of_an_earlier_scenario_are_kept_and_not_counted() -> None:
     assert read_record(kept).metrics["packets_sent"] == 5
 
 
+@pytest.mark.long
 def test_the_mode_is_in_the_result_and_in_the_digest() -> None:
     sweep("0", "--set", "mode=full,packets,paths,auto")
     records = {path.name[5:]: read_record(path / "seed-0") for path in Path("r").glob("mode=*")}
@@ -129,6 +132,7 @@ def test_the_mode_is_in_the_result_and_in_the_digest() -> None:
     assert len({record.digest for record in records.values()}) == 3
 
 
+@pytest.mark.long
 def test_a_worker_that_is_killed_costs_no_other_run() -> None:
     """Seed 1 is killed once, as if the workers together ran out of memory; seed 2 every time."""
     once = f"pathlib.Path({str(Path('once').absolute())!r})"
@@ -146,6 +150,7 @@ def test_a_worker_that_is_killed_costs_no_other_run() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_sweeps_side_by_side_share_the_work_and_sigterm_loses_none(tmp_path: Path) -> None:
     """The first sweep also has a TMPDIR too long for a Unix socket, so it spawns its workers."""
     log = str(tmp_path / "ended")
@@ -182,6 +187,7 @@ def test_a_sweep_takes_the_cores_that_it_was_given(monkeypatch: pytest.MonkeyPat
     assert default_jobs() == 4
 
 
+@pytest.mark.long
 def test_a_table_in_a_file_is_not_cut() -> None:
     setting = f"question={'why-' * 30}"
     assert setting in sweep("0", "--set", setting).stdout
@@ -240,6 +246,7 @@ def test_the_run_of_a_script_that_fails_is_kept(monkeypatch: pytest.MonkeyPatch)
     assert (record.met, record.sim_seconds, record.metrics["packets_delivered"]) == (False, 3, 5)
 
 
+@pytest.mark.long
 def test_the_trace_of_a_quick_run_is_that_of_the_full_one() -> None:
     sweep("0")
     lines = cli.invoke(app, ["trace", "r/as-written/seed-0", "--node", "b"]).stdout

@@ -66,6 +66,7 @@ def share_within(axes: Any, x: float) -> float:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_seeds_that_crash_or_have_no_value_are_counted_everywhere():
     Path("arms.py").write_text(SCRIPT)
     options = ("--set", "parameters.arm=0,1,2", "--processes", "1", "--out", "s")

@@ -28,6 +28,7 @@ def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_report, "_player", lambda run: "")
 
 
+@pytest.mark.long
 def test_the_load_is_offered_for_four_seconds_and_arrives_for_longer(overloaded: SavedRun):
     _, axes = draw(overloaded.outcome, "load")
     places = (4.5, 5.5, 7.5, 8.5, 9.5, 11.5)

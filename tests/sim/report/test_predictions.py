@@ -103,6 +103,7 @@ def teme_of_satellite(satellite: Satrec, at: Instant) -> tuple[float, float, flo
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_predictions_are_straight_light_between_sgp4_positions(real: SavedRun):
     flying = satellites()
     checked = 0

@@ -124,6 +124,7 @@ class Page(HTMLParser):
         self.text += data
 
 
+@pytest.mark.extended
 def test_the_page_needs_nothing_but_itself(folder: Path):
     text = (folder / "report.html").read_text(encoding="utf-8")
     page = Page(text)
@@ -189,6 +190,7 @@ def test_a_folder_is_read_back_as_it_was_written(run: FinishedRun, folder: Path)
     assert json.loads((folder / "result.json").read_text())["versions"]["meshd"]
 
 
+@pytest.mark.extended
 def test_a_figure_that_there_is_none_of_is_null_and_comes_back_as_nan(tmp_path: Path):
     path = tmp_path / "quiet.toml"
     path.write_text(SMALL.replace("count = 20", "count = 0"), encoding="utf-8")
@@ -315,6 +317,7 @@ def small(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.extended
 def test_run_leaves_a_folder_and_says_where(small: Path, tmp_path: Path):
     result = cli.invoke(app, ["run", str(small), "--json"])
     assert result.exit_code == 0
@@ -343,6 +346,7 @@ def test_run_takes_a_word_of_the_scenario_otherwise(small: Path):
     assert "a run takes one value for link.loss" in result.stderr
 
 
+@pytest.mark.extended
 def test_plot_draws_the_report_again_and_one_figure_alone(folder: Path, tmp_path: Path):
     before = (folder / "report.html").read_bytes()
     (folder / "report.html").unlink()

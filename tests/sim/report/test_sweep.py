@@ -69,6 +69,7 @@ def rows(place: Path) -> list[dict[str, str]]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_sweep_tells_every_run_and_metric(line: Path, tmp_path: Path):
     out = tmp_path / "out"
     sweep(line, *LOSSES, "--jobs", 2, "--out", out)
@@ -91,6 +92,7 @@ def test_a_sweep_tells_every_run_and_metric(line: Path, tmp_path: Path):
     assert not any(f'{word}="http' in page for word in ("src", "href"))
 
 
+@pytest.mark.long
 def test_a_sweep_shows_letters_and_what_a_script_measured(line: Path, tmp_path: Path):
     script = tmp_path / "own.py"
     script.write_text("async def experiment(mesh):\n    mesh.measure('depth_km', 11)\n")
@@ -119,6 +121,7 @@ def test_what_was_run_is_not_run_again_unless_the_scenario_is_another(line: Path
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
     """The sweep has six runs of a few tenths of a second each, and gets Ctrl-C after the second."""
     line = tmp_path / "line.toml"
@@ -185,6 +188,7 @@ def test_no_cluster_is_told_with_its_address(line: Path, monkeypatch: pytest.Mon
     assert result.stderr.endswith("[dask-unreachable]\n")
 
 
+@pytest.mark.long
 def test_a_run_that_comes_to_nothing_is_told_and_the_others_go_on(line: Path, tmp_path: Path):
     script = tmp_path / "odd.py"
     script.write_text(
@@ -303,6 +307,7 @@ def test_compare_sets_the_settings_of_a_sweep_side_by_side(line: Path, tmp_path:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_compare_shows_single_runs_and_refuses_what_it_cannot(line: Path, tmp_path: Path):
     for seed in ("1", "2"):
         assert cli.invoke(app, ["run", str(line), "--seed", seed]).exit_code == 0

@@ -76,6 +76,7 @@ def test_a_trace_that_is_plain_gzip_as_in_earlier_releases_is_read(tmp_path: Pat
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_file_is_what_was_hashed(run_folder: Path):
     data = zstd.decompress(gzip.decompress((run_folder / TRACE_FILE).read_bytes()))
     trace_hash = json.loads((run_folder / "result.json").read_text())["trace_hash"]
@@ -85,6 +86,7 @@ def test_the_file_is_what_was_hashed(run_folder: Path):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_packet_can_be_followed_in_it(run_folder: Path):
     everything = cli.invoke(app, ["trace", str(run_folder)]).stdout.splitlines()
     assert sum(" >PayloadArrived " in line for line in everything) == 3
