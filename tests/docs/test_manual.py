@@ -35,8 +35,8 @@ APPS = {
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
-GUIDE_WORDS_MAX = 25_000
-"""Maximum number of words in all pages of the guide, counted as `wc -w` does."""
+WORDS_MAX = {"guide": 25_000, "design": 32_000}
+"""Maximum number of words in all pages of a folder, counted as `wc -w` does."""
 
 
 def blocks_of(language: str) -> list[Any]:
@@ -182,11 +182,12 @@ def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 120
 
 
-def test_the_guide_is_short() -> None:
+@pytest.mark.parametrize("folder", WORDS_MAX)
+def test_the_guide_and_the_design_pages_stay_short(folder: str) -> None:
     """Corner cases belong in the reference, and what a command's help says is not repeated."""
-    pages = (ROOT / "docs/guide").glob("*.md")
+    pages = (ROOT / "docs" / folder).glob("*.md")
     words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
-    assert 0 < words <= GUIDE_WORDS_MAX
+    assert 0 < words <= WORDS_MAX[folder]
 
 
 def test_the_upgrade_guide_lists_every_earlier_spelling() -> None:
