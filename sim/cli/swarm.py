@@ -115,12 +115,8 @@ def swarm(
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
     )
-    if (is_filtered or cluster) and chosen[-1] >= UNATTENDED_FIRST_SEED:
-        raise InputError(
-            "bad-options",
-            f"the campaign would reach seed {chosen[-1]:,}, but those from "
-            f"{UNATTENDED_FIRST_SEED:,} on belong to --unattended: lower --first-seed or --seeds",
-        )
+    if is_filtered or cluster:
+        _check_below_unattended(chosen[-1])
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(chosen[0]).scenario).encode())
     began = time.perf_counter()
@@ -140,6 +136,15 @@ def swarm(
         _show(campaign, wall_s, missing, goals)
     if campaign.failed or missing:
         raise typer.Exit(EXIT_UNMET)
+
+
+def _check_below_unattended(last_seed: int) -> None:
+    if last_seed >= UNATTENDED_FIRST_SEED:
+        raise InputError(
+            "bad-options",
+            f"the campaign would reach seed {last_seed:,}, but those from "
+            f"{UNATTENDED_FIRST_SEED:,} on belong to --unattended: lower --first-seed or --seeds",
+        )
 
 
 def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkFile = None) -> None:

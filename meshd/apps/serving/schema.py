@@ -219,8 +219,8 @@ class ServedModel(msgspec.Struct):
     hand_overs: list[HandOverRow] = []
     """The latest 256 changes of serving node, oldest first."""
     report: ControllerReport | None = None
-    """With `ask`, the answer of the controller if the status is `elsewhere`. It is null if that
-    node did not answer in time, or runs release 0.4.0 or earlier.
+    """The controller's answer, if the request has `ask` and the status is `elsewhere`. It is null
+    if that node did not answer in time, or runs release 0.4.0 or earlier.
     """
 
 
