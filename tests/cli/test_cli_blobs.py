@@ -47,6 +47,7 @@ def test_blob_goes_through_pipes(daemons: Homes) -> None:
     assert f"{cid}  700.0 kB  yes" in meshd("blob", "ls", home=daemons["dave"]).out
 
 
+@pytest.mark.long
 def test_a_damaged_blob_never_replaces_a_file(daemons: Homes, tmp_path: Path) -> None:
     (tmp_path / "in").write_bytes(b"true")
     cid = meshd("blob", "put", str(tmp_path / "in"), home=daemons["dave"]).out.strip()
@@ -78,6 +79,7 @@ def test_a_bad_blob_command_fails_with_its_code(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_an_unwritable_output_is_refused(daemons: Homes, tmp_path: Path) -> None:
     (tmp_path / "in").write_bytes(b"orbit")
     cid = meshd("blob", "put", str(tmp_path / "in"), home=daemons["dave"]).out.strip()

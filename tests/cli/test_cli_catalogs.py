@@ -134,6 +134,7 @@ def test_a_folder_of_operator_ephemerides_is_a_sky_within_their_span(
     )
 
 
+@pytest.mark.long
 def test_a_hypatia_folder_is_a_sky_with_its_stations(tmp_path: Path) -> None:
     (tmp_path / "tles.txt").write_text("\n".join(["12 20", *shell()]) + "\n")
     (tmp_path / "ground_stations.basic.txt").write_text(
@@ -155,6 +156,7 @@ def test_configuration_names_one_catalog_or_several(tmp_path: Path) -> None:
     assert load_config(tmp_path, {}, {"MESHD_CATALOG": "a.tle,b.oem"}).catalog == ("a.tle", "b.oem")
 
 
+@pytest.mark.long
 def test_json_for_a_constellation_lists_no_refusals() -> None:
     run = meshd("route", "London", "Sydney", "--constellation", "starlink-1", "--at", AT, "--json")
     answer = json.loads(run.out)

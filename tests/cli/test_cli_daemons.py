@@ -51,6 +51,7 @@ def test_id_before_the_first_start_makes_the_key(tmp_path: Path) -> None:
     assert run.out == f"{load_or_create(tmp_path / 'new/identity.key').node_id}\n"
 
 
+@pytest.mark.long
 def test_second_daemon_of_a_home_is_refused_naming_the_first(daemons: Homes) -> None:
     pid = daemons.facts["dave"]["pid"]
     run = meshd("up", home=daemons["dave"])
@@ -93,6 +94,7 @@ def test_a_foreground_daemon_prints_its_address_and_stops_on_ctrl_c(tmp_path: Pa
     assert_refused(meshd("down", home=tmp_path / "home"), 3, "no-daemon")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("flags", "exit_code", "code"),
     [
@@ -140,6 +142,7 @@ def test_interrupted_client_exits_130(daemons: Homes, tmp_path: Path) -> None:
 # --- the mesh ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_peers_are_those_one_link_away(mesh: Homes) -> None:
     rows = meshd("peers", "--json", home=mesh["bob"]).json
     assert [row["name"] for row in rows] == ["alice", "carol"]
@@ -174,6 +177,7 @@ def test_the_table_has_the_next_hop_to_every_node(mesh: Homes) -> None:
     ]
 
 
+@pytest.mark.long
 def test_ping_measures_beside_the_prediction(mesh: Homes) -> None:
     run = meshd("ping", "CAROL", "--count", "2", "--interval", "0.05", "--json", home=mesh["alice"])
     answer = run.json
@@ -231,6 +235,7 @@ def test_bad_addresses_are_explained(
     assert_refused(meshd("connect", address, home=daemons["dave"]), exit_code, code)
 
 
+@pytest.mark.long
 def test_an_address_with_a_wrong_id_is_refused_and_not_stored(daemons: Homes) -> None:
     address = daemons.address("bob").replace(daemons.id("bob"), STRANGER)
     assert_refused(meshd("connect", address, home=daemons["dave"]), 1, "id-mismatch")
@@ -257,6 +262,7 @@ def test_connect_then_disconnect(mesh: Homes, tmp_path: Path) -> None:
     assert not (home / "api.sock").exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [

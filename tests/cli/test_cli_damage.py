@@ -11,11 +11,12 @@ import pytest
 
 from tests.cli.conftest import meshd, up
 
+pytestmark = pytest.mark.long
+
 ODD = "n\x1b]0;x\x07\x9b2J\u202e[/b]\nfake row"
 """A name with terminal escape sequences, a bidi override, rich markup and a newline."""
 
 
-@pytest.mark.long
 def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
     (tmp_path / "blobs").mkdir()
     for word in ("missing", "empty"):
@@ -41,7 +42,6 @@ def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
     assert "warn  row-set-aside" in found.out and "guard/j/end" in found.out
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_command_prints_control_codes_of_others_and_json_keeps_them(tmp_path: Path) -> None:
     home = tmp_path / "home"

@@ -10,6 +10,8 @@ import pytest
 from sim.scenario.files import EXPERIMENTS
 from tests.cli.conftest import meshd
 
+pytestmark = pytest.mark.long
+
 ONEWEB = EXPERIMENTS / "oneweb-2025-09-23.tle"
 """A TLE catalog of the real OneWeb constellation."""
 
@@ -20,7 +22,6 @@ AT = ("--from", "2026-01-01T00:00:00Z")
 """The option that fixes the start time of an export."""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("format_", "content"),
     [
@@ -41,7 +42,6 @@ def test_a_format_goes_to_a_file_or_to_stdout(tmp_path: Path, format_: str, cont
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-@pytest.mark.long
 def test_an_exported_ion_plan_gives_the_same_route(tmp_path: Path) -> None:
     path = str(tmp_path / "iridium.ionrc")
     assert meshd("export", "ion", *SKY, *AT, "-o", path).code == 0
@@ -64,7 +64,6 @@ def test_an_exported_ion_plan_gives_the_same_route(tmp_path: Path) -> None:
     assert planned.json["rtt_ms"] == pytest.approx(direct["rtt_ms"], abs=2.0)
 
 
-@pytest.mark.long
 def test_a_hypatia_folder_is_written_and_never_overwritten(tmp_path: Path) -> None:
     folder = tmp_path / "kuiper"
     command = (
@@ -85,7 +84,6 @@ def test_a_hypatia_folder_is_written_and_never_overwritten(tmp_path: Path) -> No
     assert [name.split()[-1] for name in route["path"][1:-1]] == ["184", "183", "217"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

@@ -12,8 +12,9 @@ import pytest
 
 from tests.cli.conftest import MESHD, meshd, up
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_running_and_saved_forwards_survive_a_restart(tmp_path: Path) -> None:
     up(tmp_path, "--name", "alone")
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -18,6 +18,8 @@ from meshd.client import Job, Mesh
 from tests.cli.conftest import Homes, meshd, up
 from tests.docs.reference_cli import visible_commands
 
+pytestmark = pytest.mark.long
+
 SCRIPTS = {
     "bash": """eval "$(meshd completion bash)"; COMP_WORDS=($LINE)
         COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _meshd_completion meshd; echo "${COMPREPLY[@]}" """,
@@ -35,7 +37,6 @@ def offered(*words: str) -> list[str]:
     return run.out.split()
 
 
-@pytest.mark.long
 def test_the_help_names_every_command_on_50_lines() -> None:
     text = meshd("--help", COLUMNS="80").out
     assert len(text.splitlines()) <= 50
@@ -48,7 +49,6 @@ def test_the_help_names_every_command_on_50_lines() -> None:
     assert meshd().err == meshd("-h").out
 
 
-@pytest.mark.long
 def test_the_help_command_describes_every_verb_and_explains_one() -> None:
     listed = re.findall(r"^  (\S.*?)  ", meshd("help").out, re.MULTILINE)
     assert sorted(f"meshd {name}" for name in listed) == sorted(
@@ -58,12 +58,10 @@ def test_the_help_command_describes_every_verb_and_explains_one() -> None:
     assert meshd("help", "jbo") == meshd("jbo")
 
 
-@pytest.mark.long
 def test_the_version_is_a_flag_too() -> None:
     assert meshd("--version").out == f"meshd {installed_version()}\n"
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("shell", SCRIPTS)
 def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path: Path) -> None:
@@ -78,7 +76,6 @@ def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path:
     assert subprocess.check_output([shell, "-c", SCRIPTS[shell]], env=environment) == b"carol\n"
 
 
-@pytest.mark.long
 def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
     home = ("--home", str(tmp_path))
     assert offered("ping", *home, "") == []

@@ -101,6 +101,7 @@ def jobs_of(home: Path) -> set[str]:
     return {row["job"] for row in meshd("job", "ls", "--json", home=home).json}
 
 
+@pytest.mark.long
 def test_command_is_refused_where_no_node_allows_it(daemons: Homes, tmp_path: Path) -> None:
     before = jobs_of(daemons["dave"])
     run = meshd("job", "submit", write(tmp_path / "e.toml", ECHO), home=daemons["dave"])

@@ -110,6 +110,7 @@ def test_offline_route_between_satellite_and_city() -> None:
     assert "light over ground" in run.out
 
 
+@pytest.mark.long
 def test_no_route_gives_the_physical_reason() -> None:
     ends = ("Reykjavik", "London")
     run = meshd("route", *ends, "--constellation", "kuiper-1", "--at", AT, "--json")

@@ -56,6 +56,7 @@ def test_a_program_is_found_by_its_own_path_and_below_files(
     assert outputs(alone, tmp_path, job) == [b"a  b 3\n"]
 
 
+@pytest.mark.long
 def test_a_job_of_0_1_0_may_write_to_the_name_of_its_file(alone: Path, tmp_path: Path) -> None:
     (tmp_path / "x").write_text("b\na\n")
     job = Job(command=("sh", "-c", "sort files/x > x; test ! -x x && cat x"), files=("x",))

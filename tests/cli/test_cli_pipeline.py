@@ -22,6 +22,8 @@ from meshd.host.jobfiles.schema import Limits
 from tests.cli.conftest import meshd, up
 from tests.patience import Patience
 
+pytestmark = pytest.mark.long
+
 WORKERS = ("ada", "bea", "cyd")
 """Names of the daemons that run the stages."""
 
@@ -89,7 +91,6 @@ def results(outputs: list[bytes]) -> np.ndarray:
     return np.concatenate(parts)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_pipeline_gives_the_models_result_though_a_stage_is_killed(
     workers: dict[str, Any], tmp_path: Path

@@ -12,8 +12,9 @@ from tests.cli.conftest import Homes, meshd
 from tests.cli.job_files import ECHO, write
 from tests.cli.openapi_responses import check
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_each_candidate_of_a_shard_is_listed_with_its_reason(mesh: Homes, tmp_path: Path) -> None:
     home = mesh["bob"]
     file = write(tmp_path / "echo.toml", ECHO)

@@ -18,6 +18,8 @@ from sim.replay import replay_recording
 from tests import patience
 from tests.cli.conftest import CommandRun, meshd
 
+pytestmark = pytest.mark.long
+
 ECHO = 'kind = "command"\ncommand = ["echo", "hello"]\nshards = 3\n'
 """A job file with three shards that print "hello"."""
 
@@ -33,7 +35,6 @@ def meshsim(*arguments: str) -> CommandRun:
     return CommandRun(process.returncode, process.stdout, process.stderr)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> None:
     """Two daemons link, serve requests and run a job before ann is stopped and bob is killed.
@@ -73,7 +74,6 @@ def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> N
     assert min(stopped["signatures"], killed["signatures"]) >= 2
 
 
-@pytest.mark.long
 def test_the_key_is_not_in_the_recording(tmp_path: Path) -> None:
     home = tmp_path / "home"
     path = tmp_path / "a.rec"

@@ -13,6 +13,8 @@ import pytest
 from tests.cli.conftest import meshd
 from tests.cli.refused_commands import assert_refused
 
+pytestmark = pytest.mark.long
+
 
 def admit(operator: Path, permission: str, *more: str) -> str:
     run = meshd("operator", "admit", permission, "--operator", str(operator), *more, "--json")
@@ -44,7 +46,6 @@ def shared(tmp_path_factory: pytest.TempPathFactory, acme: Path) -> Iterator[str
     assert meshd("down", home=home).code == 0
 
 
-@pytest.mark.long
 def test_a_read_capability_reads_and_changes_nothing(shared: str, acme: Path) -> None:
     reader = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "read")}
     assert meshd("status", "--json", **reader).json["name"] == "erin"
@@ -52,7 +53,6 @@ def test_a_read_capability_reads_and_changes_nothing(shared: str, acme: Path) ->
     assert_refused(meshd("send", "erin", "x", **reader), 1, "capability-refused")
 
 
-@pytest.mark.long
 def test_a_manage_capability_reads_and_changes(shared: str, acme: Path) -> None:
     manager = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "manage")}
     assert meshd("status", **manager).code == 0
@@ -60,7 +60,6 @@ def test_a_manage_capability_reads_and_changes(shared: str, acme: Path) -> None:
     assert meshd("recv", "--port", "p", "--count", "1", **manager).out.endswith("hello\n")
 
 
-@pytest.mark.long
 def test_other_clients_are_refused(shared: str, acme: Path, tmp_path: Path) -> None:
     assert_refused(meshd("status", MESHD_DAEMON=shared), 1, "no-capability")
     assert meshd("operator", "init", str(tmp_path / "rival")).code == 0
@@ -75,7 +74,6 @@ def test_other_clients_are_refused(shared: str, acme: Path, tmp_path: Path) -> N
         assert_refused(run, 1, code)
 
 
-@pytest.mark.long
 def test_an_api_that_cannot_be_shared_is_refused(acme: Path, tmp_path: Path) -> None:
     open_to_all = meshd("up", "--api", "127.0.0.1:0", home=tmp_path)
     assert_refused(open_to_all, 2, "bad-config")
@@ -87,7 +85,6 @@ def test_an_api_that_cannot_be_shared_is_refused(acme: Path, tmp_path: Path) -> 
     assert_refused(absent, 3, "no-daemon")
 
 
-@pytest.mark.long
 def test_an_infer_capability_allows_the_routes_of_openai_alone(shared: str, acme: Path) -> None:
     def status(right: str, method: str, path: str, **headers: str) -> int:
         with closing(HTTPConnection(shared)) as connection:

@@ -13,6 +13,8 @@ import pytest
 from tests.cli.conftest import meshd, up
 from tests.patience import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[dict[str, Any]]:
@@ -41,7 +43,6 @@ def state(daemon: dict[str, Any], name: str) -> str:
     return next((str(row["state"]) for row in rows if row["name"] == name), "unknown")
 
 
-@pytest.mark.long
 def test_a_stopped_process_is_noticed_and_linked_again(pair: dict[str, Any]) -> None:
     ann = pair["ann"]
     ben = pair["ben"]

@@ -22,6 +22,8 @@ from protocols.errors import InputError, MeshError
 from tests.cli.conftest import Homes, meshd
 from tests.patience import until
 
+pytestmark = pytest.mark.long
+
 CAT = """
 (module
   (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
@@ -76,7 +78,6 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.long
 def test_stages_sort_a_text_and_only_the_last_is_the_result(mesh: Homes, folder: Path) -> None:
     (folder / "sorted.toml").write_text(SORTED)
     run = meshd("job", "submit", str(folder / "sorted.toml"), "--json", home=mesh["bob"])
@@ -89,7 +90,6 @@ def test_stages_sort_a_text_and_only_the_last_is_the_result(mesh: Homes, folder:
     assert "sort" in meshd("job", "show", job, home=mesh["bob"]).out
 
 
-@pytest.mark.long
 def test_a_program_submits_waits_and_reads(mesh: Homes, folder: Path) -> None:
     bob = Mesh(mesh["bob"])
     twice = Stage(kind="command", command=("sh", "-c", "cat in/0 in/1"), after=("a", "b"))
@@ -107,7 +107,6 @@ def test_a_program_submits_waits_and_reads(mesh: Homes, folder: Path) -> None:
     assert refused.value.message.count("\n") == 1  # one line for each of two errors
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("wat", "code"),
     [
@@ -124,7 +123,6 @@ def test_a_module_over_its_limit_fails_its_job_with_the_code(
     assert (run.code, run.json["status"], run.json["code"]) == (6, "failed", code)
 
 
-@pytest.mark.long
 def test_conditions_of_placement_are_met_or_the_job_is_refused(mesh: Homes, folder: Path) -> None:
     text = 'kind = "wasm"\nmodel = "cat.wasm"\n'
     for condition in ('nodes = ["carol"]', 'labels = ["gpu", "warm"]'):
@@ -138,7 +136,6 @@ def test_conditions_of_placement_are_met_or_the_job_is_refused(mesh: Homes, fold
     assert (refused.code, "it is not labelled tpu" in refused.err) == (5, True)
 
 
-@pytest.mark.long
 def test_a_vote_of_more_nodes_than_exist_is_refused(mesh: Homes, folder: Path) -> None:
     text = 'kind = "wasm"\nmodel = "cat.wasm"\n'
     (folder / "v.toml").write_text(text + 'verify = "vote:9"\n')
@@ -146,7 +143,6 @@ def test_a_vote_of_more_nodes_than_exist_is_refused(mesh: Homes, folder: Path) -
     assert (refused.code, "[no-candidates]" in refused.err) == (5, True)
 
 
-@pytest.mark.long
 def test_two_nodes_run_a_shard_whose_result_is_checked(mesh: Homes, folder: Path) -> None:
     (folder / "d.toml").write_text('kind = "wasm"\nmodel = "cat.wasm"\nverify = "dup"\n')
     run = meshd("job", "submit", str(folder / "d.toml"), "--json", home=mesh["bob"])
@@ -156,7 +152,6 @@ def test_two_nodes_run_a_shard_whose_result_is_checked(mesh: Homes, folder: Path
     assert len({shard["holder"] for shard in detail}) == 2
 
 
-@pytest.mark.long
 def test_copies_are_marked_in_the_output(mesh: Homes, folder: Path) -> None:
     talk = 'kind = "command"\nverify = "dup"\nshards = 2\ncommand = ["sh", "-c", "echo says >&2"]\n'
     (folder / "talk.toml").write_text(talk)
@@ -172,7 +167,6 @@ def test_copies_are_marked_in_the_output(mesh: Homes, folder: Path) -> None:
     ]
 
 
-@pytest.mark.long
 def test_a_job_whose_runs_never_agree_reports_that_it_is_stalled(mesh: Homes, folder: Path) -> None:
     text = 'kind = "command"\nverify = "dup"\ncommand = ["date", "+%N"]\ndeadline_s = 8\n'
     (folder / "date.toml").write_text(text)
@@ -182,7 +176,6 @@ def test_a_job_whose_runs_never_agree_reports_that_it_is_stalled(mesh: Homes, fo
     assert run.code == 6 and int(runs) >= 2, run
 
 
-@pytest.mark.long
 def test_a_job_file_is_validated_without_a_daemon(folder: Path) -> None:
     (folder / "sorted.toml").write_text(SORTED)
     run = meshd("job", "validate", str(folder / "sorted.toml"), "--json")
@@ -193,7 +186,6 @@ def test_a_job_file_is_validated_without_a_daemon(folder: Path) -> None:
     assert "line 22: unknown key 'stages.merge.afte'; did you mean after?" in refused.err
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("command", ["validate", "submit"])
 def test_an_input_that_does_not_fit_the_model_is_refused_without_a_daemon(
     folder: Path, command: str
@@ -206,7 +198,6 @@ def test_an_input_that_does_not_fit_the_model_is_refused_without_a_daemon(
     assert "line 2: " in run.err and "'images' of the model is uint8, not float32" in run.err
 
 
-@pytest.mark.long
 def test_logs_are_followed_from_another_node(mesh: Homes, folder: Path) -> None:
     text = (
         'kind = "command"\nshards = 2\ncommand = ["sh", "-c", "echo {shard} says >&2; sleep 1"]\n'
@@ -224,7 +215,6 @@ def test_logs_are_followed_from_another_node(mesh: Homes, folder: Path) -> None:
     assert meshd("job", "logs", "nothing", home=mesh["bob"]).code == 4
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path) -> None:
     """Daemons answer every ping while endless shards occupy all of their slots."""
@@ -261,7 +251,6 @@ def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path
         until(partial(is_idle, name), 40.0)
 
 
-@pytest.mark.long
 def test_magikas_model_labels_a_folder_on_the_mesh_as_the_package_does(mesh: Homes) -> None:
     folder = Path(meshd_package.__file__).parent / "examples"
     paths = files_below(folder)

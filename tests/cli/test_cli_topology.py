@@ -66,6 +66,7 @@ def test_topology_prints_metrics_and_compares_with_a_saved_plan(
     assert json.loads(fewer)["changes"]["gone"] > 0
 
 
+@pytest.mark.long
 def test_changes_by_newer_elements_are_counted(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

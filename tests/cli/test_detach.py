@@ -22,6 +22,7 @@ def test_a_watchdog_counts_from_the_last_progress() -> None:
     assert [now for now in range(12) if watchdog.is_report_due(now)] == [5, 10]
 
 
+@pytest.mark.long
 def test_a_start_that_works_for_ten_minutes_is_given_up_a_minute_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -10,6 +10,8 @@ from meshd.client import Mesh
 from protocols.errors import MeshError
 from tests.cli.conftest import Homes, meshd
 
+pytestmark = pytest.mark.long
+
 
 def results_on_disk(home: Path) -> dict[str, str]:
     """Return the advice that `meshd disk` gives for the results of each job."""
@@ -17,7 +19,6 @@ def results_on_disk(home: Path) -> dict[str, str]:
     return {part["name"]: part["advice"] for part in parts if part["kind"] == "job-results"}
 
 
-@pytest.mark.long
 def test_removed_jobs_leave_the_account_of_the_disk(daemons: Homes, tmp_path: Path) -> None:
     home = daemons["alice"]
     file = tmp_path / "job.toml"

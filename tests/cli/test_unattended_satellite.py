@@ -21,6 +21,8 @@ from protocols.cid import cid_of
 from tests.cli.conftest import WITHIN_S, meshd, up
 from tests.patience import until
 
+pytestmark = pytest.mark.long
+
 LIMIT_MB = 8
 PICTURE_BYTES = 1 << 19
 PICTURES = 10 * (LIMIT_MB << 20) // PICTURE_BYTES
@@ -89,7 +91,6 @@ def kill_and_damage(sat: Path) -> None:
     until(lambda: meshd("up", "-d", *FLAGS, home=sat).code == 0, WITHIN_S)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("watch", [(), ("--move",)], ids=["copied", "moved"])
 def test_ten_times_the_disk_limit_gives_each_file_exactly_one_result(tmp_path, watch):

@@ -37,6 +37,8 @@ from protocols.errors import MeshError
 from protocols.types import Cid
 from tests import patience
 
+pytestmark = pytest.mark.long
+
 HERE = Path(__file__).parent
 """The folder that contains the workload script and the source of the recorder library."""
 
@@ -152,7 +154,6 @@ def survey(
 
 
 @pytest.mark.extended
-@pytest.mark.long
 def test_no_crash_point_loses_acknowledged_data(
     recorder: Path, tmp_path: Path, memory: Path
 ) -> None:
@@ -168,7 +169,6 @@ def test_no_crash_point_loses_acknowledged_data(
     )
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_the_survey_detects_the_losses_of_a_looser_setting(
     recorder: Path, tmp_path: Path, memory: Path

@@ -19,8 +19,9 @@ from protocols.types import MINUTE
 from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_every_kind_of_route_lists_its_sites_without_a_node(
     sim_clock: SimClock, tmp_path: Path
 ):

@@ -30,6 +30,8 @@ from protocols.types import MILLISECOND, MINUTE, Cid
 from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment
 
+pytestmark = pytest.mark.long
+
 CITIES = ("London", "Sydney")
 """The two ground stations at which the test runs daemons."""
 
@@ -112,7 +114,6 @@ def check(operation: Operation, answer: httpx.Response) -> None:
         msgspec.json.decode(answer.content, type=kind)
 
 
-@pytest.mark.long
 def test_each_answer_is_of_the_type_that_its_handler_names(tmp_path: Path) -> None:
     clock = SimClock(5)
     responses = trio.run(answers, clock, tmp_path, clock=clock)

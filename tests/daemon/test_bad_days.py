@@ -27,6 +27,8 @@ from protocols.errors import MeshError
 from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, until
 
+pytestmark = pytest.mark.long
+
 
 async def request(daemon: Daemon, line: str, more: str = "") -> trio.SocketStream:
     stream = await trio.open_unix_socket(find_socket(daemon.home))
@@ -50,7 +52,6 @@ async def pair(group: DaemonGroup) -> tuple[Daemon, Daemon]:
     return a, b
 
 
-@pytest.mark.long
 async def test_clients_that_wait_take_no_other_place_and_free_theirs_at_once(
     group: DaemonGroup,
 ) -> None:
@@ -69,7 +70,6 @@ async def test_clients_that_wait_take_no_other_place_and_free_theirs_at_once(
     await until(lambda: waiting(a) == before)
 
 
-@pytest.mark.long
 @pytest.mark.linux("macOS reports a full queue as a refusal")
 async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
@@ -82,7 +82,6 @@ async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
     assert a.node.letters.mailbox.ports() == {"inbox": 60}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("code", ["disk-full", "store-locked"])
 async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     code: str, group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
@@ -114,7 +113,6 @@ async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     ]
 
 
-@pytest.mark.long
 async def test_a_sender_hears_of_a_full_port(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +128,6 @@ async def test_a_sender_hears_of_a_full_port(
     assert [letter.body for letter in await run_sync(Mesh(b.home).read)] == [b"second"]
 
 
-@pytest.mark.long
 async def test_a_confirmation_is_answered_only_once_it_is_on_disk(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,7 +141,6 @@ async def test_a_confirmation_is_answered_only_once_it_is_on_disk(
         assert refusal.value.code == "not-stored"
 
 
-@pytest.mark.long
 async def test_refused_messages_are_counted_by_author(group: DaemonGroup) -> None:
     a, b = await pair(group)
     for port in ("job", "guard", "blob", "letter", "report", "parcel"):

@@ -109,6 +109,7 @@ def onnx(**changes: Any) -> JobSpec:
     return msgspec.structs.replace(spec, **changes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("messages", "code"),
     [

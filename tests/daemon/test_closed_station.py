@@ -18,11 +18,12 @@ from meshd.orbits.sky import format_time, parse_time
 from protocols.types import HOUR
 from tests.daemon.conftest import until
 
+pytestmark = pytest.mark.long
+
 NOON = parse_time("2026-06-28T12:00:00Z")
 """Mission time at which the daemon starts."""
 
 
-@pytest.mark.long
 async def test_a_station_learns_ahead_of_time_that_it_closes(tmp_path: Path) -> None:
     config = Config(constellation="S:550:97.6:1/1/0", stations=("Oslo", "Lima"), isl="none")
     shared = DaemonEnvironment(HeldClock(NOON, 1), WorkerPool(1), ContactPlanner())

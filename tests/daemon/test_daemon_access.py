@@ -9,8 +9,9 @@ import pytest
 from meshd.host.config import Config
 from tests.daemon.conftest import DaemonGroup, until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_only_the_dish_holds_frames_for_the_access_delay(
     group: DaemonGroup, tmp_path: Path
 ) -> None:

@@ -93,6 +93,7 @@ async def test_a_plan_is_swapped_whole_at_the_tick(sim_clock: SimClock, count: i
     assert rows(third) == rows(build_plan(after, source.policy, third.start, third.end))
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("large")
 async def test_of_two_updates_each_has_its_tick(sim_clock: SimClock) -> None:
     """The later update is accepted first; the earlier waits for a plan that reaches its tick."""

@@ -29,6 +29,8 @@ from tests.daemon.conftest import until
 from tests.daemon.daemon_jobs import can_place_on, completed, submit
 from tests.daemon.daemon_peers import peers
 
+pytestmark = pytest.mark.long
+
 PASS_MINUTES = 6
 PERIOD_MINUTES = 13
 """Time from one pass to the next. The tolerance of 3 minutes at each end leaves a gap of one."""
@@ -113,7 +115,6 @@ def count_notes(fleet: DaemonFleet) -> Counter[str]:
     return notes
 
 
-@pytest.mark.long
 @pytest.mark.extended
 async def test_a_job_crosses_passes_that_open_late_and_break(tmp_path: Path) -> None:
     """Each pass opens a minute late and breaks for a minute. A minute takes one real second.
@@ -175,7 +176,6 @@ async def test_a_job_crosses_passes_that_open_late_and_break(tmp_path: Path) -> 
         assert (notes["node-suspected"], notes["node-gone"]) == (0, 0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "tolerance_s"), [({}, 180), ({"pass_tolerance": "0s"}, 0)], ids=["default", "0s"]
 )

@@ -15,6 +15,8 @@ from protocols.types import HOUR, SECOND
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.daemon_jobs import can_place_on, commands
 
+pytestmark = pytest.mark.long
+
 SPEC = JobSpec("sleep", "command", (ShardSpec(command=("sleep", "3")),) * 2, estimate_s=3.0)
 """A job of two shards that each sleep for three seconds."""
 
@@ -43,7 +45,6 @@ async def daemons(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
     return a, b, c
 
 
-@pytest.mark.long
 async def test_energy_is_predicted_where_a_node_reports_its_power(
     daemons: tuple[Daemon, Daemon, Daemon],
 ) -> None:
@@ -53,7 +54,6 @@ async def test_energy_is_predicted_where_a_node_reports_its_power(
     assert (job.energy_j, job.in_time, job.remarks) == (joules["b"], True, [])
 
 
-@pytest.mark.long
 async def test_copies_go_to_other_nodes(daemons: tuple[Daemon, Daemon, Daemon]) -> None:
     shards = plan(daemons[0], replace(SPEC, verify="dup")).shards
     assert [(shard.shard, shard.copy) for shard in shards] == [
@@ -66,7 +66,6 @@ async def test_copies_go_to_other_nodes(daemons: tuple[Daemon, Daemon, Daemon]) 
     assert vote.remarks == ["2 of 6 runs cannot be placed now: they would wait for a node"]
 
 
-@pytest.mark.long
 async def test_a_job_that_would_be_late_is_reported_with_the_reason(
     daemons: tuple[Daemon, Daemon, Daemon],
 ) -> None:
@@ -84,7 +83,6 @@ async def test_a_job_that_would_be_late_is_reported_with_the_reason(
     assert long.remarks[0].endswith("the run alone takes 60.0 s")
 
 
-@pytest.mark.long
 async def test_a_plan_uses_measured_run_times(daemons: tuple[Daemon, Daemon, Daemon]) -> None:
     broker = daemons[0].node.scheduler.coordinator.broker
     for _ in range(20):

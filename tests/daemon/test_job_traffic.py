@@ -29,6 +29,8 @@ from sim.scenario.workload import stored_job
 from sim.world import World, WorldOptions, submit_job
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 
+pytestmark = pytest.mark.long
+
 MB = 1_000_000
 """Number of bytes in a megabyte."""
 
@@ -79,7 +81,6 @@ def carried(world: World) -> Counter[str]:
     return total
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("keys", [{"guardians": 1}, {"guardians": 3, "input_bytes": MB}])
 def test_the_figures_are_the_bytes_that_the_links_carried(keys: dict[str, int]) -> None:
     world = constellation()
@@ -92,7 +93,6 @@ def test_the_figures_are_the_bytes_that_the_links_carried(keys: dict[str, int]) 
         assert figure is not None and 0.93 * truth[kind] < figure <= truth[kind], kind
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize(("stages", "ground_rate_bps"), [(1, 1e8), (2, 1e10)])
 def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
@@ -126,7 +126,6 @@ def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
     assert planned.laser_bytes == pytest.approx(measured.laser_bytes, rel=0.5)
 
 
-@pytest.mark.long
 def test_inputs_that_no_node_has_measured_are_unknown_and_not_zero() -> None:
     world = constellation()
     view = run_job(world, "London", guardians=1)
@@ -142,7 +141,6 @@ def test_inputs_that_no_node_has_measured_are_unknown_and_not_zero() -> None:
     assert words.endswith("; unknown: the inputs of 6 shards on earlier releases")
 
 
-@pytest.mark.long
 def test_a_mesh_without_a_constellation_gets_one_total() -> None:
     world = full_mesh("ab")
     view = run_job(world, "a", guardians=1, input_bytes=MB)

@@ -79,6 +79,7 @@ def runs_on(world: World, node: str, job: JobId) -> bool:
     return any(key[0] == job and each.state is RunState.RUNNING for key, each in held.items())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("worker", "ab")
 def test_a_job_that_is_queued_on_a_node_starts_when_it_said(worker: str) -> None:
     world = pair(worker)
@@ -99,6 +100,7 @@ def test_a_job_that_is_queued_on_a_node_starts_when_it_said(worker: str) -> None
     assert wait_of(world, third) is None and runs_on(world, worker, third)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("worker", "ab")
 def test_no_start_is_promised_behind_a_shard_that_is_overdue(worker: str) -> None:
     world = pair(worker)
@@ -119,6 +121,7 @@ def test_the_work_of_another_coordinator_delays_the_start() -> None:
     assert expected_s(world, job) == pytest.approx(300 - 2, abs=3)
 
 
+@pytest.mark.long
 def test_a_job_in_the_coordinators_queue_warns_of_its_deadline() -> None:
     world = pair("b")
     submit(world, 100)

@@ -15,6 +15,8 @@ from protocols.cid import cid_of
 from tests import patience
 from tests.bench.line import MESHD, Line, line
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Line]:
@@ -41,7 +43,6 @@ def partial_bytes(mesh: Line, cid: str, at: int) -> int:
         return 0
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
     blobs = [os.urandom(4_000_000) for _ in range(3)]
@@ -55,7 +56,6 @@ def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
 
 
 @pytest.mark.parametrize("victim", [3, 1, 0])
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, victim: int) -> None:
     """Bytes that were on disk are not requested again."""
@@ -78,7 +78,6 @@ def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, vict
     assert mesh.client(3).blob(cid) == data
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_an_interrupted_fetch_keeps_its_bytes_and_resumes_from_them(mesh: Line) -> None:
     data = os.urandom(24_000_000)

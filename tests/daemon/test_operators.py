@@ -267,6 +267,7 @@ async def test_a_seed_is_reached_at_any_of_its_addresses(group: DaemonGroup) -> 
     assert [row.address for row in new.api.records.bootstrap()] == [seed.addresses[0]]
 
 
+@pytest.mark.long
 async def test_an_address_that_never_answered_can_be_removed_by_its_node_id(
     group: DaemonGroup,
 ) -> None:

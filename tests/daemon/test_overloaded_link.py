@@ -36,11 +36,12 @@ from tests.cli.conftest import meshd
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.daemon_jobs import can_place_on, completed, knows, reaches, submit
 
+pytestmark = pytest.mark.long
+
 BYTES_S = RATE_MBPS * 1e6 / 8
 """The capacity of the slow link."""
 
 
-@pytest.mark.long
 @pytest.mark.extended
 async def test_a_relay_keeps_its_slow_link_useful_under_tenfold_overload(tmp_path: Path) -> None:
     async with open_slow_line(tmp_path, 3) as line:
@@ -79,7 +80,6 @@ async def printed(daemon: Daemon, *words: str) -> str:
     return " ".join(run.out.split())
 
 
-@pytest.mark.long
 async def test_the_relay_and_the_source_both_show_the_full_link(tmp_path: Path) -> None:
     async with open_slow_line(tmp_path, 3) as line, trio.open_nursery() as nursery:
         source, relay, _ = line.daemons
@@ -107,7 +107,6 @@ async def test_the_relay_and_the_source_both_show_the_full_link(tmp_path: Path) 
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_a_busy_neighbour_takes_no_room_from_datagrams_to_others(group: DaemonGroup) -> None:
     here, busy, behind, idle = [await group.up(name) for name in ("here", "busy", "behind", "idle")]
     for near, far in ((here, busy), (busy, behind), (here, idle)):
@@ -150,7 +149,6 @@ async def test_a_congested_ping_says_what_to_do_and_stays_out_of_the_log(
     assert (refused.value.code, a.api.events.counts["packet-lost"]) == ("congested", 1)
 
 
-@pytest.mark.long
 async def test_a_stream_recovers_from_packets_that_are_lost_as_congested(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -70,6 +70,7 @@ async def test_added_site_restarts_with_its_first_files_and_plans_with_the_versi
         assert again.api.events.counts["plan"] == 1
 
 
+@pytest.mark.long
 async def test_useless_requests_publish_nothing(group: DaemonGroup) -> None:
     a = await group.up("a", Config(name="a", catalog=four(group)))
     unknown = await publish(a, SETS[5])

@@ -17,6 +17,8 @@ from meshd.host.config import Config
 from meshd.host.workers.pool import WorkerPool
 from tests import patience
 
+pytestmark = pytest.mark.long
+
 WITHIN_S = 90.0
 """Timeout, in real seconds, for each stage of the test."""
 
@@ -39,7 +41,6 @@ COUNT = {
 """A service that increments a counter in each turn and must run within 1,700 km of London."""
 
 
-@pytest.mark.long
 @pytest.mark.extended
 async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path: Path) -> None:
     clock = HeldClock(parse_instant(RING.epoch), RING.speed)

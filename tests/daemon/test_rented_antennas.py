@@ -23,6 +23,8 @@ from tests.daemon.conftest import until
 from tests.daemon.daemon_jobs import can_place_on, completed, submit
 from tests.daemon.daemon_peers import peers
 
+pytestmark = pytest.mark.long
+
 NOON = parse_time("2026-06-28T12:00:00Z")
 
 IN_VIEW = Config(
@@ -55,7 +57,6 @@ def test_bookings_are_a_setting_that_needs_a_contact_plan(tmp_path: Path) -> Non
         plan_source_of(replace(config, constellation="D:550:53:1584/72/1", isl="lattice", link=()))
 
 
-@pytest.mark.long
 @pytest.mark.extended
 async def test_a_job_finishes_in_a_pass_that_was_booked_while_it_ran(tmp_path: Path) -> None:
     """The pass under way is cancelled from minute 20. Two minutes take one real second.

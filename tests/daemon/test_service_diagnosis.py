@@ -17,6 +17,8 @@ from protocols.jobspec import RegionSpec
 from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 
+pytestmark = pytest.mark.long
+
 LONDON = RegionSpec(51.5, -0.1, 1_000.0)
 """The region within 1,000 km of London."""
 
@@ -26,7 +28,6 @@ def turn(*command: str, **placement: Any) -> dict[str, Any]:
     return {"name": "s", "kind": "command", "shards": shards, "placement": placement}
 
 
-@pytest.mark.long
 async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) -> None:
     services = (await group.up("a", Config(name="a", allow_command=True))).api.services
     await services.start(StartServiceRequest("bad", turn("sh", "-c", "exit 3"), 1.0))
@@ -37,7 +38,6 @@ async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) 
     assert not services._find("bad").requests
 
 
-@pytest.mark.long
 async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: DaemonGroup) -> None:
     """The next turn does not get the same request again."""
     services = (await group.up("a", Config(name="a", allow_command=True))).api.services
@@ -51,7 +51,6 @@ async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: Daem
     assert (await services.ask("picky", AskServiceRequest("good", 60.0))).text == "good\n"
 
 
-@pytest.mark.long
 async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_path: Path) -> None:
     config = Config(constellation="iridium", epoch=EPOCH)
     async with open_daemons(config, tmp_path) as fleet:

@@ -16,8 +16,9 @@ from protocols.types import JobId
 from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     group: DaemonGroup,
 ) -> None:
@@ -55,7 +56,6 @@ async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     await until(lambda: a.node.scheduler.loads.view(group.shared.clock.now())[node][0].slots == 0)
 
 
-@pytest.mark.long
 async def test_a_daemon_closes_its_databases_before_it_unlocks_its_home(group: DaemonGroup) -> None:
     """`meshd down` returns once the home is unlocked, and a script may then copy or delete it."""
     daemon = await group.up("a")

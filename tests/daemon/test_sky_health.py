@@ -72,6 +72,7 @@ async def test_doctor_suggests_fair_for_a_starving_satellite(group: DaemonGroup)
     assert code == "satellite-starved" and "s1" in text and "--ground fair" in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("ahead_ns", "warning"), [(2 * HOUR, None), (10 * MINUTE, "takes effect"), (0, "took effect")]
 )

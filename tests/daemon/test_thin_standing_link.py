@@ -13,8 +13,9 @@ from protocols.types import MINUTE
 from tests.bench import overload
 from tests.daemon.conftest import until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_a_packet_that_outlasts_the_usual_silence_arrives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

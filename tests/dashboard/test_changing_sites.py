@@ -14,11 +14,12 @@ from tests.daemon.element_files import omm
 from tests.dashboard.browser import daemon, visit, wait
 from tests.orbits.contacts.polar_trains import T0, sky_with, train
 
+pytestmark = pytest.mark.long
+
 HOVERED = "meshd.snapshot.names[meshd.stage.picture.hover]"
 """The name of the site that is drawn as being under the pointer."""
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_pending_version_changes_the_sites_of_later_frames(
     browser: Browser, tmp_path: Path

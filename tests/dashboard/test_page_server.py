@@ -65,6 +65,7 @@ def test_only_its_own_page_with_a_token_gets_answers(home: Path) -> None:
     assert page.post("/v1/dashboard").status_code == 404
 
 
+@pytest.mark.long
 def test_a_read_token_sees_and_cannot_touch(home: Path) -> None:
     page = client(home, "--read-only")
     assert page.get("/v1/scene").json()["me"] == "alone"
@@ -77,6 +78,7 @@ def test_the_token_on_a_browsers_command_line_works_once(home: Path, tmp_path: P
     assert [page.get("/session").status_code for _ in range(2)] == [200, 401]
 
 
+@pytest.mark.long
 def test_closing_ends_the_tokens(home: Path) -> None:
     old = client(home)
     assert meshd("dashboard", "--close", home=home).code == 0
@@ -84,6 +86,7 @@ def test_closing_ends_the_tokens(home: Path) -> None:
     assert old.get("/v1/id").status_code == 401
 
 
+@pytest.mark.long
 def test_an_upload_stays_in_its_folder_and_faults_need_a_laboratory(home: Path) -> None:
     page, outside = client(home), str(home / "outside.toml")
     cid = page.put("/v1/blobs", content=b"x").json()["cid"]

@@ -15,6 +15,8 @@ from protocols.types import HOUR, MINUTE, SECOND
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import daemon, visit, wait
 
+pytestmark = pytest.mark.long
+
 MARKUP = "<b>s</b>"
 
 
@@ -30,7 +32,6 @@ def save_late_passes(home: Path) -> None:
     (home / PASSES_FILE).write_bytes(msgspec.json.encode(saved))
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_late_passes_are_shown_and_only_the_site_with_a_node_is_marked(
     browser: Browser, tmp_path: Path

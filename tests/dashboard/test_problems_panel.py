@@ -10,8 +10,9 @@ from playwright.sync_api import Browser, expect
 from tests.cli.node_problems import NAME, fill
 from tests.dashboard.browser import daemon, visit, wait
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.extended
 def test_problems_are_listed_with_their_age_and_advice(browser: Browser, tmp_path: Path) -> None:
     with daemon(tmp_path / "home", "--name", NAME, "--blobs-max-mb", "4") as address:

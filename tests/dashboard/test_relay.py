@@ -25,6 +25,8 @@ from tests.dashboard.browser import daemon
 from tests.dashboard.page_client import client_of
 from tests.patience import until
 
+pytestmark = pytest.mark.long
+
 
 @contextmanager
 def proxied(app: Starlette, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.Client]:
@@ -51,7 +53,6 @@ def proxied(app: Starlette, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.C
         thread.join()
 
 
-@pytest.mark.long
 def test_the_proxy_relays_each_body_before_it_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     received = bytearray()
     was_read = threading.Event()
@@ -87,7 +88,6 @@ def test_the_proxy_relays_each_body_before_it_has_ended(monkeypatch: pytest.Monk
                 next(chunks)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_result_is_read_only_as_fast_as_the_browser_takes_it(tmp_path: Path) -> None:
     job = tmp_path / "job.toml"

@@ -13,8 +13,9 @@ from meshd.examples import DIGITS
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import daemon, visit
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.extended
 def test_a_model_is_shown_as_it_moves(browser: Browser, tmp_path: Path) -> None:
     a, b = tmp_path / "a", tmp_path / "b"

@@ -12,8 +12,9 @@ from meshd.demo.constellation import Demo, DemoFacts, run_demo
 from meshd.host.adapters.identity import SignatureCache
 from sim.replay import replay_recording
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
     """The demo meets its claims, and the recordings of all 72 daemons replay identically.
 

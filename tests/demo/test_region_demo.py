@@ -8,8 +8,9 @@ import trio
 from meshd.demo import region
 from protocols.errors import MeshError, NotFound
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.extended
 def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(region, "HANDOVERS", 1)
@@ -20,7 +21,6 @@ def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch
     assert any(facts.satellites[1] in line for line in lines)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_each_failure_is_one_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(NotFound):

@@ -99,6 +99,7 @@ def test_the_loss_and_delay_of_disturb_meet_the_packets_that_leave_during_it() -
     assert flow.arrived_s == about(delayed_s[(NUMBERS <= 200) | (NUMBERS > 300)])
 
 
+@pytest.mark.long
 def test_a_packet_meets_the_state_that_a_distant_relay_has_when_it_arrives() -> None:
     cables = [cable("ab", light="6s"), cable("bc"), cable("cd")]
     timeline = [{"do": "disturb", "nodes": "d", "loss": 1, "for": "5s"}]
@@ -202,6 +203,7 @@ def test_a_backlog_drains_at_the_rate_that_rain_leaves_in_each_second() -> None:
     assert flow.arrived_s == about(left_s + routes[0].delay_ns / SECOND + 0.05, 1e-3)
 
 
+@pytest.mark.long
 def test_the_queue_of_a_station_outlives_its_satellite_but_not_its_own_outage() -> None:
     """With one satellite in the path, no link but the stations' own carries the packets."""
     ends = ("London", "Paris")

@@ -53,6 +53,7 @@ def test_sites_and_the_cities_in_commands_become_stations(
     assert [each.site for each in scenario.traces or ()] == ["New York"]
 
 
+@pytest.mark.long
 def test_a_shell_comes_last_and_can_reach_every_city(built: list[Scenario]) -> None:
     invoke("--shell", "London", "--on", "Sydney", "serve")
     (scenario,) = built

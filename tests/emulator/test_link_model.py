@@ -127,6 +127,7 @@ def naive_with_steps(traffic: Traffic, rates, step_ns: int, queue_packets: int) 
     return arrivals
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_rates_that_change_on_any_link_act_exactly_as_with_an_event_per_hop(seed):
     """The model learns each step of 20 ms only one step ahead, when packets are under way."""

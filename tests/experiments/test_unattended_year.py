@@ -9,8 +9,9 @@ from msgspec import structs
 
 from sim.experiment import open_scenario, run_experiment
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.extended
 def test_each_picture_of_a_short_mission_has_one_right_result() -> None:
     document = open_scenario("unattended-year")

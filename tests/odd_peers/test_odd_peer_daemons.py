@@ -29,6 +29,8 @@ from protocols.types import HOUR, NodeId
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 from tests.odd_peers.scene import ROWS, altered, busy_world, frame_with, samples
 
+pytestmark = pytest.mark.long
+
 VIEWS = ("/v1/status", "/v1/nodes", "/v1/peers", "/v1/mail", "/v1/elements", "/v1/table")
 
 
@@ -43,7 +45,6 @@ def internal_errors(client: Client, paths: list[str]) -> list[str]:
 
 
 @pytest.mark.extended
-@pytest.mark.long
 async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path) -> None:
     world, broken = busy_world(1), {}
     messages = [(s, altered(s, 1)[0]) for s in samples(1).values() if s.kind not in (Hello, Bye)]
@@ -77,7 +78,6 @@ async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path)
         assert (await group.up("b")).node.set_aside == ()
 
 
-@pytest.mark.long
 def test_no_elements_that_a_node_accepts_end_its_planner() -> None:
     sample, trust = samples(1)[Orbit], Trust(NodeId("me"), TrustPolicy(), lambda *_: True)
     first = replace(elements_of(sample.message.body), epoch=sample.at - HOUR)

@@ -168,6 +168,7 @@ class LaterSpec(JobSpec, frozen=True):
     colour: str | msgspec.UnsetType = msgspec.UNSET
 
 
+@pytest.mark.long
 def test_a_job_with_a_new_field_reaches_only_nodes_with_its_feature(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -111,6 +111,7 @@ def test_a_site_is_dark_exactly_while_it_is_in_the_shadow(isl: str) -> None:
     assert (np.array(shares) == inside(SUNLIT)).all() and not inside(SUNLIT).all()
 
 
+@pytest.mark.long
 @both_geometries
 @pytest.mark.parametrize("place", ["London", "europe", "sunlit"])
 def test_passes_and_stays_agree_with_brute_force(isl: str, place: str) -> None:
@@ -139,6 +140,7 @@ def test_a_station_links_only_to_satellites_in_view_of_its_place(isl: str) -> No
     assert 0 < len(in_view.by_site) < SATELLITES // 4
 
 
+@pytest.mark.long
 @both_geometries
 def test_the_upset_rate_depends_on_the_position(isl: str) -> None:
     rates = [upset_rate_factor(geometry_of(isl), site, START) for site in range(LONDON + 1)]

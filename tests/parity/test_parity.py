@@ -22,6 +22,8 @@ from sim.scenario.topology import build_topology
 from tests.parity.scenes import scene
 from tests.parity.two_drivers import both
 
+pytestmark = pytest.mark.long
+
 MORE = int(os.environ.get("MESHD_PARITY_SEEDS", "0"))
 SEEDS = range(MORE) if MORE else (*range(12), 34, 48)
 """34 and 48 have taught a bound each."""
@@ -44,7 +46,6 @@ JOBS_APART_NS = 200 * MILLISECOND
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.long
 @pytest.mark.extended
 def test_heap_and_full_drivers_decide_alike(seed: int) -> None:
     scenario = scene(seed)
@@ -73,7 +74,6 @@ def _work() -> tuple[Action, ...]:
 
 
 @pytest.mark.extended
-@pytest.mark.long
 def test_they_decide_alike_over_69_sites_of_a_real_sky() -> None:
     scenario = Scenario(
         name="iridium",

@@ -28,6 +28,7 @@ def test_known_vectors(data: bytes, name: str) -> None:
     assert check(name) == name
 
 
+@pytest.mark.long
 @given(st.binary(max_size=64))
 def test_against_py_cid(data: bytes) -> None:
     reference = py_cid.make_cid(cid_of(data))
@@ -36,6 +37,7 @@ def test_against_py_cid(data: bytes) -> None:
     assert reference.encode("base32").decode() == check(cid_of(data))
 
 
+@pytest.mark.long
 @given(st.lists(st.binary(max_size=40)))
 def test_pieces_hash_like_the_whole(pieces: list[bytes]) -> None:
     hasher = Hasher()

@@ -33,6 +33,7 @@ def decode(chunks: list[bytes]) -> tuple[list[bytes], str]:
     return frames, "ok"
 
 
+@pytest.mark.long
 @given(payloads, st.lists(st.integers(min_value=0), max_size=30))
 def test_any_cut_gives_the_same_frames(frames: list[bytes], positions: list[int]) -> None:
     data = b"".join(encode_frame(frame) for frame in frames)

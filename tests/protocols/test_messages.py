@@ -261,6 +261,7 @@ def test_reading_a_record_raises_protocol_errors_alone(noise: bytes, at: int) ->
             assert error.code == "bad-record"
 
 
+@pytest.mark.long
 @given(st.text(min_size=1, max_size=40))
 def test_answer_has_a_legal_name(name: str) -> None:
     answer = answer_id(PacketId(name), "~")

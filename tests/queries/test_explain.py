@@ -44,6 +44,7 @@ def iridium() -> tuple[Sky, LinkPolicy, ContactPlan]:
     return sky, policy, build_plan(sky, policy, T0, T0 + 20 * MINUTE)
 
 
+@pytest.mark.long
 def test_the_next_best_path_is_networkxs_second_path(
     iridium: tuple[Sky, LinkPolicy, ContactPlan],
 ) -> None:

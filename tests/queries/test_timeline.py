@@ -260,6 +260,7 @@ def test_against_dense_sampling(name: str, objective: Objective) -> None:
         check_instant(timeline, at)
 
 
+@pytest.mark.long
 def test_changes_are_those_of_bisection() -> None:
     timeline = sky_timeline("starlink")
     ends = timeline.source, timeline.target

@@ -92,6 +92,7 @@ def test_a_mistake_in_the_assumptions_is_refused(text: str, message: str):
     assert caught.value.code == "bad-assumptions"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "message"),
     [

@@ -257,6 +257,7 @@ def test_outages_at_both_ends_of_a_ping_log_are_found(tmp_path: Path) -> None:
     assert (np.array(measured.outages()) // SECOND - AT).T.tolist() == [[1, 11], [71, 101]]
 
 
+@pytest.mark.long
 def test_an_outage_may_outlast_the_sequence_numbers(tmp_path: Path) -> None:
     measured = read(ping_log([*range(1, 31), 66_000], 66_000, 0.01), tmp_path)
     begin, end = measured.outages()

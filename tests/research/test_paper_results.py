@@ -100,6 +100,7 @@ def test_a_start_up_outlier_is_named_and_does_not_flatten_the_curve() -> None:
     assert axis_limit(np.append(values, [21_755] * 20)) == 21_755  # too frequent to be outliers
 
 
+@pytest.mark.long
 def test_all_pairs_have_the_paths_that_hypatia_published_for_manila_and_dalian() -> None:
     """Hypatia's paths change at 18.0, 27.6, 74.3, 125.9 and 128.7 s, and have 3 to 6 hops."""
     study = open_study(OfflineSource("hypatia:kuiper_630"), duration="200s")

@@ -32,6 +32,7 @@ def rio() -> Study:
     return open_study(OfflineSource("hypatia:kuiper_630"), ("Rio", "St Petersburg"), None, "200s")
 
 
+@pytest.mark.long
 def test_a_trace_has_the_round_trips_and_the_outage_of_hypatias_pair(rio: Study) -> None:
     trace, _ = trace_path(rio, PathModel(loss=0.01), STEP)
     rtt_ms = trace.rtt_ms(np.arange(2_000) * STEP)

@@ -54,6 +54,7 @@ def test_a_fit_recovers_two_coupled_bodies_and_beats_a_single_one(meshsim, tmp_p
     assert checked["runs"][0]["errors"]["craft"] == found["runs"][0]["errors"]["fitted"]
 
 
+@pytest.mark.long
 def test_a_run_that_is_given_twice_cannot_test_itself(meshsim, tmp_path):
     files = [write_run(tmp_path / name, 5) for name in ("a.csv", "b.csv")]
     assert "give each run once" in meshsim("validate", *files, "--craft", "cubesat", code=2)

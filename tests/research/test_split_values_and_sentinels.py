@@ -175,6 +175,7 @@ def rows_and_notes(kind: str, path: Path) -> tuple[int, tuple[str, ...]]:
     return measured.sent_at.size, measured.notes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", READERS)
 def test_a_few_impossible_sentinels_are_left_out_and_more_are_refused(saved, capsys, kind) -> None:
     header, row, valid, sentinels = READERS[kind]

@@ -99,6 +99,7 @@ def test_slots_begin_at_seconds_12_27_42_and_57(kuiper: Study) -> None:
     assert edges == [0, 12, 27, 42, 57, 72, 87, 102, 117, 120]
 
 
+@pytest.mark.long
 def test_policies_that_keep_a_satellite_hand_over_less(kuiper: Study) -> None:
     fleet = fleet_of([], 150, 0, kuiper.start, 1)
     counts = [
@@ -108,6 +109,7 @@ def test_policies_that_keep_a_satellite_hand_over_less(kuiper: Study) -> None:
     assert all(fewer < more for fewer, more in pairwise(counts))
 
 
+@pytest.mark.long
 def test_loads_add_up_and_rain_takes_more_of_a_beam(kuiper: Study) -> None:
     tracks = [resting_at(GroundStation(f"t{n}", 6.5, 3.4 + n // 3)) for n in range(4)]
     fleet = fleet_of(tracks, 0, 0, kuiper.start, 1)

@@ -173,6 +173,7 @@ def test_totals_are_no_demand(saved, text: str, capsys) -> None:
     assert "totals, left out" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_traffic_reports_paths_and_usable_links(
     saved, meshsim: Callable[..., Any], monkeypatch
 ) -> None:

@@ -55,6 +55,7 @@ def test_on_a_line_fairness_costs_the_sum_a_quarter() -> None:
     assert optimum_over_paths(network, paths, demand) == pytest.approx([0, 1, 1], abs=1e-6)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_every_path_has_a_full_link_or_demand_on_which_none_gets_more(seed: int) -> None:
     graph, sources, targets, demand = random_problem(seed)
@@ -176,6 +177,7 @@ def test_packets_through_nodes_get_what_the_flows_say(iridium: Study) -> None:
     assert runs["greedy"]["goodput_gbps"] == pytest.approx(19, rel=0.05)
 
 
+@pytest.mark.long
 def test_the_command_in_a_folder_repeats_its_study(meshsim: Callable[..., Any]) -> None:
     Path("mine.py").write_text(
         "def both(cities, at):\n    yield cities[0], 'Beijing', at % 120 + 1\n"
@@ -189,6 +191,7 @@ def test_the_command_in_a_folder_repeats_its_study(meshsim: Callable[..., Any]) 
     assert meshsim(*shlex.split(record.command)[1:]) == {**first, "folder": "runs/traffic-2"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "expected"),
     [

@@ -78,6 +78,7 @@ def ring(count: int, turns_a_day: float) -> list[Elements]:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("isl", ["fitted", "nearest"])
 @pytest.mark.parametrize(
     "satellites",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from meshd.orbits.contacts.plan import ContactPlan, plan_from_contacts
 from meshd.orbits.kernels.earliest_arrival import NOBODY, ArrivalQuery
 from meshd.routing.earliest_arrival import (
@@ -33,6 +35,7 @@ def test_an_excerpt_does_not_grow_with_the_plan():
     assert len(plan.cache["graph excerpts"]) == STEPS_MAX
 
 
+@pytest.mark.long
 def test_routes_in_a_long_plan_are_those_of_the_plain_search():
     """Site 6 has one late contact and site 7 one very long one, so some routes leave an excerpt."""
     rng = Random(1)

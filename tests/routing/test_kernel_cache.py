@@ -85,6 +85,7 @@ def test_the_cache_of_another_processor_is_left_alone(
     assert not is_compiled_anew()
 
 
+@pytest.mark.long
 def test_each_signature_has_its_code_and_a_damaged_one_is_replaced(sources: Path) -> None:
     assert [is_compiled_anew(number) for number in (1, 0.25, 1, 0.25)] == [True, True, False, False]
     for file in sources.rglob("*.code"):

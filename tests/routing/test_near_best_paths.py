@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from scipy.sparse import csr_matrix
 from scipy.sparse.csgraph import dijkstra
 
 from meshd.orbits.kernels.near_shortest_paths import Arcs, costs_to
+
+pytestmark = pytest.mark.long
 
 
 @given(st.integers(0, 2**32), st.integers(2, 40), st.sampled_from([0.5, 3.0, np.inf]))

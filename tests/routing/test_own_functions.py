@@ -65,6 +65,7 @@ def test_pairs_hold_for_their_steps_and_only_in_sight() -> None:
     assert seconds == {(1, 2): [(1, 20), (61, 80)], (0, 1): [(21, 60), (81, 120)]}  # 5 is hidden
 
 
+@pytest.mark.long
 def test_daemons_that_start_at_other_times_have_the_same_links() -> None:
     nearest = UserFunction("mine.py", "four_nearest", PAGE["mine.py"])
     early, late = (plan_by((m, 9), isl=nearest, acquisition_ns=4 * SECOND) for m in (0, 4))
@@ -194,6 +195,7 @@ link = {routing = "ring.py:onward"}
 """A scenario of four nodes in a ring, with one packet that a user's rule routes."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("driver", ["heap", "full", pytest.param("real", marks=pytest.mark.long)])
 def test_every_driver_routes_by_the_rule(folder: Path, driver: str) -> None:
     (folder / "ring.py").write_text("def onward(view, here, to): return (here + 1) % 4")

@@ -93,6 +93,7 @@ def test_a_callable_object_that_is_empty_still_runs_as_a_function() -> None:
     assert rule_of(plan).follow((LONDON, TOKYO), NOON).hops[-1].node == TOKYO
 
 
+@pytest.mark.long
 def test_each_site_has_its_own_module_and_a_generator_that_follows_the_seed() -> None:
     plan = plan_by(routing=class_with(WALKS.format("self.rng")))
     one, same, other = (OwnRule(plan, plan.routing, seed) for seed in (1, 1, 2))
@@ -197,6 +198,7 @@ def test_the_emulator_refuses_a_class_before_it_starts(tmp_path: Path) -> None:
         planner_of(IRIDIUM, tmp_path, link={"routing": "mine.py:Rule"})
 
 
+@pytest.mark.long
 def test_the_generator_of_a_node_follows_the_seed_of_the_run(tmp_path: Path) -> None:
     source = TURNS.replace("(self): self.count = 0", "(self, rng): self.rng, self.count = rng, 0")
     (tmp_path / "turns.py").write_text(source.replace("+= 1", "= self.rng.randrange(2)"))

@@ -46,6 +46,7 @@ def starlink() -> ContactPlan:
     return build_plan(sky, policy_for(sky), T0, T0 + 5 * MINUTE)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["iridium", "starlink"])
 def test_against_networkx(name: str, request: pytest.FixtureRequest) -> None:
     plan: ContactPlan = request.getfixturevalue(name)
@@ -78,6 +79,7 @@ def test_no_route_is_none() -> None:
     assert route is not None and (route.path, route.one_way_ns) == ((0, 1), 5)
 
 
+@pytest.mark.long
 def test_valid_until_against_dense_sampling(iridium: ContactPlan) -> None:
     rng = random.Random(6)
     step = SECOND // 5

@@ -129,6 +129,7 @@ def plan_of(name: str) -> ContactPlan:
     return build_plan(sky, policy_for(sky), WALKER_EPOCH, WALKER_EPOCH + 4 * MINUTE)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SKIES)
 def test_next_hops_in_a_constellation_reach_the_target_at_the_predicted_instant(name: str) -> None:
     plan = plan_of(name)

@@ -70,6 +70,7 @@ def test_invalid_sizes_are_refused(text: str) -> None:
         parse_bytes(text)
 
 
+@pytest.mark.long
 @given(st.integers(1, 10**18))
 def test_whole_bytes_are_parsed_exactly(size: int) -> None:
     assert parse_bytes(str(size)) == size

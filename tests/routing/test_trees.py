@@ -176,6 +176,7 @@ def check_table(plan: ContactPlan, targets: list[int], at: int) -> None:
             assert remaining_ns == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SKIES)
 def test_light_time_is_that_of_the_trajectory_to_the_nanosecond(name: str) -> None:
     plan = plan_of(name)

@@ -131,6 +131,7 @@ def test_a_fetch_outlasts_the_minute_in_which_a_wrong_clock_claims_a_pass() -> N
     assert cid in world.node("h").blobs.pins
 
 
+@pytest.mark.long
 def test_a_sink_that_has_missed_the_last_pass_of_the_plan_is_not_replaced() -> None:
     world = world_of({"gs": passes(60, 2), "gh": [(0, 3_000)]}, {"gs": passes(60, 1)})
     job = submit(world, "g", "s", 400)
@@ -139,6 +140,7 @@ def test_a_sink_that_has_missed_the_last_pass_of_the_plan_is_not_replaced() -> N
     assert setbacks(world, job) == []
 
 
+@pytest.mark.long
 def test_a_destroyed_sink_is_replaced_after_two_passes() -> None:
     """The second pass is judged 180 s after its end, and the job then waits for 120 s."""
     world = world_of({"gs": passes(60)}, {})

@@ -70,6 +70,7 @@ def test_a_shard_may_be_longer_than_a_day():
     assert seconds_of(run_in("full", keys).runs) == [2.0]
 
 
+@pytest.mark.long
 def test_a_job_takes_the_files_that_another_has_published():
     first = JOB | {"shards": 2, "on": "b", "publish": "tiles", "output_bytes": 5_000_000}
     second = {"from": "a", "to": "a", "published": "tiles/**", "estimate_s": 1.0}
@@ -98,6 +99,7 @@ def test_keys_that_cannot_take_effect_are_refused(keys: dict[str, Any], cause: s
         run_in("full", PAIR | {"duration": "3s"} | keys)
 
 
+@pytest.mark.long
 def test_only_the_new_seeds_of_the_swarm_are_shared_clusters():
     for first, is_shared in ((0, False), (CLUSTER_FIRST_SEED, True)):
         scenarios = [generate_scenario(first + seed).scenario for seed in (1, 3, 5)]

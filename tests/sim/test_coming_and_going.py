@@ -82,6 +82,7 @@ def test_an_undrained_node_takes_back_the_shards_that_it_returned() -> None:
     assert running_at(world, "b") == 1
 
 
+@pytest.mark.long
 def test_a_node_takes_queued_work_once_the_sun_has_charged_its_battery() -> None:
     bench = spacecraft_named("bench")
     assert bench is not None
@@ -98,6 +99,7 @@ def test_a_node_takes_queued_work_once_the_sun_has_charged_its_battery() -> None
     assert world.node("b").scheduler.runner.held
 
 
+@pytest.mark.long
 def test_a_mesh_without_queues_sets_no_timer_for_stealing() -> None:
     world = cabled("ab", "bc")
     world.run_for(SECOND)
@@ -143,6 +145,7 @@ def links_during(world: World, begin_s: int, end_s: int, name: str = "station") 
     return seen
 
 
+@pytest.mark.long
 def test_a_node_that_has_joined_stays_dark_between_its_contacts() -> None:
     world = station_under(("near", 20, 60), ("vacant", 70, 150), ("next", 200, 240))
     assert links_during(world, 5, 20) == {"standing seed"}
@@ -151,6 +154,7 @@ def test_a_node_that_has_joined_stays_dark_between_its_contacts() -> None:
     assert links_during(world, 200, 240) == {"planned next"}
 
 
+@pytest.mark.long
 def test_a_seed_that_is_the_only_neighbour_sets_like_any_satellite() -> None:
     """The link to the seed always works, so it lasts from 180 s before to 180 s after a pass."""
     world = station_under(("seed", 20, 60), ("seed", 600, 640))
@@ -159,11 +163,13 @@ def test_a_seed_that_is_the_only_neighbour_sets_like_any_satellite() -> None:
     assert links_during(world, 421, 640) == {"planned seed"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("satellite", ["seed", "near"])
 def test_a_first_contact_of_a_few_seconds_is_followed_by_a_gap(satellite: str) -> None:
     assert links_during(station_under((satellite, 20, 24)), 25, 100) == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_seed", [True, False])
 def test_a_restart_during_a_gap_does_not_bridge_it(has_seed: bool) -> None:
     world = station_under(("near", 20, 60), ("vacant", 70, 150), ("near", 200, 240))
@@ -181,6 +187,7 @@ def test_a_restart_during_a_gap_does_not_bridge_it(has_seed: bool) -> None:
     assert links_during(world, 210, 240) == {"planned near"}
 
 
+@pytest.mark.long
 def test_a_contact_that_brings_no_link_leads_to_the_seed_until_the_next_gap() -> None:
     """After its restart, the station remembers only that a daemon runs at that site."""
     world = station_under(("near", 20, 60), ("next", 100, 160))
@@ -193,6 +200,7 @@ def test_a_contact_that_brings_no_link_leads_to_the_seed_until_the_next_gap() ->
     assert links_during(world, 161, 260) == set()
 
 
+@pytest.mark.long
 def test_a_pass_is_not_bridged_until_it_is_later_than_is_tolerated() -> None:
     """The pass begins at 100 s. It may be 180 s late, and a dial then gets 15 s."""
     world = station_under(("near", 20, 60), ("next", 100, 400))
@@ -203,6 +211,7 @@ def test_a_pass_is_not_bridged_until_it_is_later_than_is_tolerated() -> None:
     assert links_during(world, 401, 420) == set()
 
 
+@pytest.mark.long
 def test_adding_an_address_during_a_gap_dials_it() -> None:
     world = station_under(("near", 20, 60))
     world.run_for(70 * SECOND)
@@ -211,6 +220,7 @@ def test_adding_an_address_during_a_gap_dials_it() -> None:
     assert links_during(world, 71, 75) == {"standing seed"}
 
 
+@pytest.mark.long
 def test_a_node_joins_anew_after_the_longest_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "GAP_MAX_NS", 100 * SECOND)
     world = station_under(("near", 20, 60))

@@ -32,6 +32,7 @@ def test_a_plain_scenario_skips_the_collection(
     assert is_skipped(path, monkeypatch)
 
 
+@pytest.mark.long
 def test_a_script_keeps_the_collection_that_flushes_its_open_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -113,6 +113,7 @@ def test_room_is_made_ahead_but_not_for_a_file_that_can_never_fit():
         assert "".join(own(world, "c")) == left
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("offset_ns", [0, 400 * DAY, -400 * DAY])
 def test_a_file_lives_for_its_retention_whatever_the_clock_shows_after_a_reboot(offset_ns):
     world = pair(Retention(age_ns=4 * MINUTE))

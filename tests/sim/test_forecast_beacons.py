@@ -108,6 +108,7 @@ def test_placement_avoids_a_silent_node_whose_battery_cannot_carry_a_shard() -> 
     assert world.node("b").scheduler.runner.supply.totals(world.now).energy_j == 0
 
 
+@pytest.mark.long
 @EITHER_ROSTER
 def test_beacons_are_repeated_while_a_node_of_an_earlier_release_lives(roster) -> None:
     world = line(roster)

@@ -133,6 +133,7 @@ def test_final_audit_passes_a_run_that_nobody_has_changed() -> None:
     run_with_last_change(lambda world: None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [0, -1])
 def test_final_audit_finds_an_unreported_change_of_an_ended_job(number: int) -> None:
     def change(world: World) -> None:

@@ -77,6 +77,7 @@ def test_a_late_joiner_dials_its_cables() -> None:
     assert "c" in peers(world, "b")
 
 
+@pytest.mark.long
 def test_a_drained_node_gets_no_shard_until_it_is_undrained() -> None:
     wide = JOB | {"shards": 4}
     drain = {"at": "1s", "do": "drain", "nodes": "b", "for": "9s"}
@@ -85,6 +86,7 @@ def test_a_drained_node_gets_no_shard_until_it_is_undrained() -> None:
     assert "b" not in holders[0] and "b" in holders[1]
 
 
+@pytest.mark.long
 def test_a_cancelled_job_is_completed_by_its_retry() -> None:
     cancel = {"at": "4s", "do": "cancel"}
     _, outcome = run(ring(JOB | {"id": "x"}, cancel, {"at": "8s", "do": "retry", "job": "x"}))
@@ -109,6 +111,7 @@ def test_jobs_with_one_id_at_two_nodes_have_their_own_outcomes() -> None:
     ]
 
 
+@pytest.mark.long
 def test_a_varying_job_has_other_outputs_than_a_repeatable_one() -> None:
     settled = {"at": "19s", "do": "settled"}
     world, _ = run(ring(JOB | {"varying": True, "stages": 2}, settled))

@@ -32,6 +32,7 @@ def test_meshd_comes_near_the_oracle_and_is_deterministic() -> None:
     assert best.mean_s < ours.mean_s < 1.5 * best.mean_s < blind.mean_s
 
 
+@pytest.mark.long
 def test_paths_are_shortest_and_links_send_one_file_at_a_time() -> None:
     mesh = snapshot_of(3)
     graph = networkx.Graph()

@@ -259,6 +259,7 @@ def test_only_the_node_of_the_shard_fetches_a_published_input(runner):
     assert world.node("c").blobs.pins.counts[cid_of(PICTURE)] == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "stays"), [(len(PICTURE), False), (10**9, True)])
 def test_only_a_small_input_leaves_a_busy_holder_over_links_of_unknown_rate(size, stays):
     world = line()

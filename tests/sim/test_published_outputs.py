@@ -76,6 +76,7 @@ def test_the_output_stays_on_its_node_and_the_coordinator_lists_it():
     assert_settled(world)
 
 
+@pytest.mark.long
 def test_only_one_run_of_a_verified_shard_publishes():
     world = mesh()
     job = submit(world, "b", "c", "d", verify="vote:3")
@@ -85,6 +86,7 @@ def test_only_one_run_of_a_verified_shard_publishes():
     assert_settled(world)
 
 
+@pytest.mark.long
 def test_a_run_that_was_not_delivered_is_withdrawn_when_its_node_returns(monkeypatch):
     kept = []
     settle = Publications._settle
@@ -121,6 +123,7 @@ def test_the_files_of_a_run_that_is_cancelled_before_its_delivery_are_withdrawn(
     assert_settled(world)
 
 
+@pytest.mark.long
 def test_a_new_leader_delivers_the_run_that_has_published():
     world = mesh()
     job = submit(world, "b", sink=world.host("d").id)
@@ -132,6 +135,7 @@ def test_a_new_leader_delivers_the_run_that_has_published():
     assert_settled(world)
 
 
+@pytest.mark.long
 def test_a_node_at_its_limit_of_files_leaves_the_shard_to_another(monkeypatch):
     monkeypatch.setattr(published, "PUBLISHED_MAX", 1)
     world = mesh()
@@ -143,6 +147,7 @@ def test_a_node_at_its_limit_of_files_leaves_the_shard_to_another(monkeypatch):
     assert holders(world) == {"b": [None], "c": [FIRST_COPY]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("limited", "code"), [("b", "files-full"), ("acd", "no-second-holder")])
 def test_outputs_displace_older_files_but_never_each_other(limited, code):
     world = mesh()
@@ -162,6 +167,7 @@ def test_outputs_displace_older_files_but_never_each_other(limited, code):
         assert any(name.startswith(f"p/{job}/") for name in own(world, "b"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_gone_at_start", [False, True])
 @pytest.mark.parametrize("lost", [FIRST_COPY, SECOND_COPY])
 def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_start):
@@ -254,6 +260,7 @@ def test_a_supposed_copy_that_is_missing_does_not_use_up_the_retries():
     assert world.job(job).row.status is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_a_coordinator_that_is_cut_off_does_not_take_the_holder_for_lost():
     world = mesh()
     publish(world, "c", "picture", PICTURE)
@@ -268,6 +275,7 @@ def test_a_coordinator_that_is_cut_off_does_not_take_the_holder_for_lost():
     assert world.job(job).row.status is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("starts_in_doubt", [False, True])
 def test_a_standing_job_takes_an_output_with_two_copies_once(starts_in_doubt, monkeypatch):
     world = mesh()

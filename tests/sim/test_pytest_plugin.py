@@ -13,10 +13,11 @@ import pytest
 
 import sim.pytest_plugin
 
+pytestmark = pytest.mark.long
+
 MANUAL = Path(__file__).parents[2] / "docs" / "design" / "determinism.md"
 
 
-@pytest.mark.long
 def test_the_example_passes_in_an_empty_project(tmp_path: Path):
     blocks = re.findall(r"(?:^ {4}.*\n\n?)+", sim.pytest_plugin.__doc__ or "", re.MULTILINE)
     conftest, example = map(dedent, blocks)

@@ -7,6 +7,8 @@ import pytest
 from protocols.types import MILLISECOND, SECOND
 from sim.world import World, post_letter
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_a_receipt_does_not_wait_for_a_retransmission_after_a_partition(seed: int):

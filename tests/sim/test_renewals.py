@@ -134,6 +134,7 @@ def test_a_renewal_waits_for_a_pass_and_survives_restarts_of_both_ends() -> None
     assert own(world, SATELLITE) == sealed and is_linked(world, GROUND, SATELLITE)
 
 
+@pytest.mark.long
 def test_a_node_that_expired_in_a_gap_keeps_working_and_is_renewed_in_its_handshake() -> None:
     world = passes(30 * MINUTE)
     standing_worlds.start(world)

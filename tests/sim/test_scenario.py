@@ -155,6 +155,7 @@ async def experiment(mesh):
 """A valid Python experiment, into which the tests substitute mistakes."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("was", "becomes", "says"),
     [
@@ -285,6 +286,7 @@ async def experiment(mesh):
 """A Python experiment that sends a packet during a partition, with a claim and a custom metric."""
 
 
+@pytest.mark.long
 def test_a_fault_that_a_script_starts_ends_after_its_for(tmp_path: Path):
     script = SCRIPT.replace('partition("a")', 'do(Partition(nodes="a", lasting="12s"))')
     path = tmp_path / "lasting.py"
@@ -320,6 +322,7 @@ def test_a_python_experiment_runs_by_itself(tmp_path: Path):
     assert "broken  nothing passes a partition" in result.stdout
 
 
+@pytest.mark.long
 def test_a_plain_function_gets_the_world(tmp_path: Path):
     path = tmp_path / "plain.py"
     text = SCRIPT[: SCRIPT.index("async def")].replace('"waited_s_min": 10, ', "")
@@ -342,6 +345,7 @@ def test_progress_advances_while_a_plain_function_runs_the_world(tmp_path: Path)
     assert seconds == sorted(seconds) and set(range(6)) <= set(seconds)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("text", "says"),
     [

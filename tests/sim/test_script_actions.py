@@ -13,6 +13,8 @@ from sim.scenario.actions import ACTIONS
 from sim.scenario.errors import ScenarioError
 from tests.sim.script_bodies import run
 
+pytestmark = pytest.mark.long
+
 LINE = {
     "members": ["a", "b", "c"],
     "contacts": [],
@@ -90,7 +92,6 @@ def events_of(outcome: Outcome) -> list[tuple[float, str, str]]:
     return [((e.at - outcome.start) / SECOND, e.what, "".join(e.nodes)) for e in outcome.happened]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "word",
     [pytest.param(word, marks=[pytest.mark.long] * (word in APPLICATIONS)) for word in ACTIONS],
@@ -109,7 +110,6 @@ def test_a_call_gives_the_same_outcome_as_an_entry(tmp_path: Path, word: str):
     assert run(tmp_path, body, **keys) == run(tmp_path, "pass", timeline=timeline, **keys)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "entry"),
     [
@@ -142,7 +142,6 @@ def test_other_spellings_give_the_same_outcome(tmp_path: Path, body: str, entry:
     assert run(tmp_path, body, **keys) == run(tmp_path, "pass", timeline=[entry], **keys)
 
 
-@pytest.mark.long
 def test_daemons_get_an_announced_outage_and_a_cut(tmp_path: Path):
     body = """
         await mesh.run_until(1)
@@ -158,7 +157,6 @@ def test_daemons_get_an_announced_outage_and_a_cut(tmp_path: Path):
     assert [at for at, _, _ in events_of(outcome)] == [2, 3, 4, 5, 7]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "mode"),
     [
@@ -172,7 +170,6 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
     assert run(tmp_path, body, **LINE | {"mode": "auto"}).mode == mode
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "says"),
     [
@@ -204,7 +201,6 @@ def test_a_bad_action_is_refused_with_its_line(tmp_path: Path, body: str, says: 
         run(tmp_path, f"await {body}", **LINE)
 
 
-@pytest.mark.long
 def test_an_unknown_id_is_still_a_runtime_error(tmp_path: Path):
     body = """
         try:
@@ -215,7 +211,6 @@ def test_an_unknown_id_is_still_a_runtime_error(tmp_path: Path):
     assert run(tmp_path, body, **LINE).measured == {"caught": 1}
 
 
-@pytest.mark.long
 def test_a_packet_that_dies_with_its_node_is_seen_as_lost(tmp_path: Path):
     body = """
         await mesh.run_for(1)
@@ -229,7 +224,6 @@ def test_a_packet_that_dies_with_its_node_is_seen_as_lost(tmp_path: Path):
     run(tmp_path, body, **LINE)
 
 
-@pytest.mark.long
 def test_a_killed_holder_is_the_one_that_restarts(tmp_path: Path):
     timeline = [
         {"do": "kill", "at": "2s", "nodes": "holder", "for": "2s"},
@@ -242,7 +236,6 @@ def test_a_killed_holder_is_the_one_that_restarts(tmp_path: Path):
     assert holder != "c"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["cables", "contacts"])
 def test_a_cut_between_nodes_without_a_link_gets_a_warning(tmp_path: Path, kind: str):
     keys = LINE | {"cables": []} | {kind: LINE["cables"]}

@@ -10,6 +10,8 @@ from sim.experiment import DriverName
 from tests.sim.script_bodies import DRIVERS, run
 from tests.sim.script_files import PAIR, outcome_of, write_script
 
+pytestmark = pytest.mark.long
+
 LINE = {
     "members": ["a", "b", "c"],
     "contacts": [],
@@ -32,7 +34,6 @@ WATCHED = """
 """A script that can look every 3 ms, also when a killed node's last packet is on the cable."""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("driver", "mode"),
     [

@@ -41,6 +41,7 @@ def digest(path: Path) -> str:
     return files_digest(document.scenario, files_of(document))
 
 
+@pytest.mark.long
 def test_trials_carry_the_modules_and_share_no_state(tmp_path: Path):
     planned = trials(write_script(tmp_path / "own", COUNTING, files=FILES), 1, 2)
     shutil.rmtree(tmp_path / "own")
@@ -49,6 +50,7 @@ def test_trials_carry_the_modules_and_share_no_state(tmp_path: Path):
     assert not {"helper", "tools", "tools.seen"} & sys.modules.keys()
 
 
+@pytest.mark.long
 def test_modules_of_one_name_do_not_mix(tmp_path: Path):
     body = "mesh.measure('n', helper.N)"
     paths = [
@@ -72,6 +74,7 @@ def test_a_script_without_modules_keeps_the_digest_of_earlier_releases(tmp_path:
     assert digest(path) == hashlib.blake2b(path.read_bytes() + b"\0\0", digest_size=16).hexdigest()
 
 
+@pytest.mark.long
 def test_a_run_folder_repeats_without_the_original_modules(tmp_path: Path):
     (trial,) = trials(write_script(tmp_path / "own", COUNTING, files=FILES), 1)
     run = run_trial(trial).as_run(trial)
@@ -83,6 +86,7 @@ def test_a_run_folder_repeats_without_the_original_modules(tmp_path: Path):
     assert digest(repeat) == read_record(tmp_path / "run").files_digest
 
 
+@pytest.mark.long
 def test_a_neighbour_does_not_replace_an_installed_module(tmp_path: Path):
     files = {f"{name}.py": "raise SystemExit" for name in ("random", "numpy", "colorsys", "sim")}
     path = write_script(tmp_path, "random.random()", "import random, numpy, sim", files=files)
@@ -91,6 +95,7 @@ def test_a_neighbour_does_not_replace_an_installed_module(tmp_path: Path):
     assert f"`import random` finds the installed module; rename {tmp_path}/random" in result.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "files"),
     [
@@ -159,6 +164,7 @@ def test_the_actions_of_a_module_count_for_the_mode_and_the_features(tmp_path: P
     assert outcome_of(path).mode == "full"
 
 
+@pytest.mark.long
 def test_expectations_and_names_are_checked_in_modules(tmp_path: Path):
     def script(function: str, metric: str) -> Path:
         scenario = PAIR | {"expect": {metric: 1}}

@@ -29,6 +29,7 @@ def run(folder: Path, returned: str, *options: str):
     return CliRunner().invoke(app, ["run", str(path), *options])
 
 
+@pytest.mark.long
 def test_a_run_prints_every_metric_of_its_script(tmp_path: Path):
     result = run(tmp_path, "{'median_s': 24.803, 'before.hops': 7}", "--no-out")
     lines = [line.split() for line in result.stdout.splitlines()]
@@ -45,6 +46,7 @@ def test_numbers_of_numpy_and_missing_values_open_again(tmp_path: Path):
     assert measured == {"mean": 1.5, "sum": 3, "any": 1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("returned", ["{'best': 'a'}", "{'all': [1, 2]}", "{5: 1}", "1.5", "[1]"])
 def test_what_is_not_a_named_number_is_refused(tmp_path: Path, returned: str):
     result = run(tmp_path, returned, "--no-out")

@@ -17,6 +17,8 @@ from protocols.gossip import Digest, Records, Span
 from protocols.types import MICROSECOND, SECOND
 from sim.world import World, WorldOptions
 
+pytestmark = pytest.mark.long
+
 NOTHING = (Span(0, 0, 0, 0),)
 """The spans of a gossip digest whose sender holds no statement beyond the roster."""
 
@@ -41,7 +43,6 @@ def spoken(world: World) -> list[Records | Digest]:
     return found
 
 
-@pytest.mark.long
 def test_nothing_that_the_roster_says_is_sent():
     world = iridium(physics=ALL)
     said = spoken(world)
@@ -53,7 +54,6 @@ def test_nothing_that_the_roster_says_is_sent():
         assert len(host.node.gossip._table) == 0
 
 
-@pytest.mark.long
 def test_packets_arrive_when_predicted_and_jobs_complete():
     world = iridium(physics=ALL)
     world.run_for(5 * SECOND)
@@ -67,7 +67,6 @@ def test_packets_arrive_when_predicted_and_jobs_complete():
     assert len(holders) > 6
 
 
-@pytest.mark.long
 def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work():
     world = World(1, iridium_plan(), physics=ALL)
     world.add_sites(WORKER, IDLE)
@@ -83,7 +82,6 @@ def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work
     assert len(offered) == 65 and missing not in {found.node for found in offered}
 
 
-@pytest.mark.long
 def test_a_node_killed_and_restarted_is_told_what_it_missed():
     world = iridium(physics=ALL)
     world.run_for(10 * SECOND)
@@ -118,7 +116,6 @@ class UnsharedWorld(World):
                     yield event
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_sharing_the_plan_and_the_roster_does_not_change_the_trace():
     hashes = []

@@ -17,6 +17,8 @@ from sim.world import World
 from tests import outside_data
 from tests.sim.daily_catalogs import SATELLITES, element_sets
 
+pytestmark = pytest.mark.long
+
 JOB_HOURS = range(0, 24, 3)
 
 FLEETS = {
@@ -68,7 +70,6 @@ def moves_ns(outcome: Outcome) -> list[tuple[str, int]]:
     ]
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @outside_data.needs(*(f"data/week/{name}.tle.gz" for each in FLEETS.values() for name in each[:2]))
 @pytest.mark.parametrize(("fleet", "strays"), [("planet", set()), ("starlink", {"STARLINK-37507"})])

@@ -109,6 +109,7 @@ def test_a_run_waits_for_room_and_its_urgent_result_arrives(
     assert_pins_match(world)
 
 
+@pytest.mark.long
 def test_the_origin_learns_of_a_store_that_no_pass_can_empty_and_a_stop_ends_the_wait() -> None:
     world = ordered(size=100_000)
     world.host(SATELLITE).blobs.bytes_max = 110_000
@@ -206,6 +207,7 @@ def test_a_disk_that_damages_every_result_causes_few_runs(runs: list[str]) -> No
     assert_pins_match(world)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cached", [True, False])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_result_that_is_damaged_on_the_origin_comes_down_again_or_becomes_an_error(
@@ -233,6 +235,7 @@ def damaged_on_origin(**options: object) -> World:
     return world
 
 
+@pytest.mark.long
 def test_a_repair_outlasts_a_pass_in_which_its_fetch_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -247,6 +250,7 @@ def test_a_repair_outlasts_a_pass_in_which_its_fetch_times_out(
     assert_right(world)
 
 
+@pytest.mark.long
 def test_a_repair_waits_for_room_and_new_results_do_not_take_it() -> None:
     world = damaged_on_origin(size=100_000)
     world.host(GROUND).blobs.bytes_max = 280_000
@@ -262,6 +266,7 @@ def test_a_repair_waits_for_room_and_new_results_do_not_take_it() -> None:
     assert_pins_match(world)
 
 
+@pytest.mark.long
 def test_a_member_that_lacks_a_result_is_asked_only_a_few_times(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -281,6 +286,7 @@ def test_a_member_that_lacks_a_result_is_asked_only_a_few_times(
     assert_pins_match(world)
 
 
+@pytest.mark.long
 def test_a_member_that_stays_silent_does_not_hold_back_later_results_for_ever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -293,6 +299,7 @@ def test_a_member_that_stays_silent_does_not_hold_back_later_results_for_ever(
     assert (codes(world), readable(world)) == (["ok", "blob-damaged", "ok"], 3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("minute", [121, 200.05])
 def test_releasing_a_damaged_result_ends_its_repair(minute: float) -> None:
     world = damaged_on_origin()
@@ -336,6 +343,7 @@ def test_a_new_program_misses_and_repeats_no_file(restart_minute: float | None) 
     assert_right(world)
 
 
+@pytest.mark.long
 def test_the_old_program_runs_until_the_new_one_has_arrived() -> None:
     world = ordered()
     order(world, NEW * 100, replaces=True)
@@ -397,6 +405,7 @@ def assert_runs(world: World, program: bytes, version: int) -> None:
     assert (outcome.output, outcome.version, state(world)) == (cid_of(right), version, "running")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("forgotten", [[NEW], [NEW * 2, NEW]], ids=["same", "higher"])
 @pytest.mark.parametrize("program", [OLD, b"the third program"], ids=["unchanged", "new"])
 @pytest.mark.parametrize("restarts", [False, True])
@@ -446,6 +455,7 @@ def test_a_file_that_has_taken_the_name_of_a_processed_one_is_not_removed_before
     assert published(world) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_file_stays_until_another_standing_job_is_done_with_it(restarts: bool) -> None:
     world = passes()
@@ -478,6 +488,7 @@ def test_a_file_stays_until_an_ordinary_job_of_its_node_has_ended() -> None:
     assert published(world) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("retention", "kept"),
     [(Retention(size_bytes=2_500), 2), (Retention(size_bytes=1), 1), (Retention(HOUR), 0)],
@@ -510,6 +521,7 @@ def test_an_expiry_at_a_restart_keeps_the_same_content_of_another_job() -> None:
     assert_pins_match(world)
 
 
+@pytest.mark.long
 def test_a_waiting_file_outlasts_a_retention_that_is_new_at_a_restart() -> None:
     world = ordered(seconds=60)
     satellite = world.host(SATELLITE)

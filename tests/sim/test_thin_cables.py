@@ -67,6 +67,7 @@ def test_a_blob_crosses_a_thin_cable_at_its_rate(
     assert len(world.links.all_links) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("up_bps", "down_bps"), UNEQUAL_RATES)
 def test_a_blob_arrives_that_was_requested_before_the_measurement(
     up_bps: float, down_bps: float

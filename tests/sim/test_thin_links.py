@@ -172,6 +172,7 @@ def test_letters_that_take_minutes_are_sent_once(table: str) -> None:
     assert cost.seconds < 1.1 * 3 * 80
 
 
+@pytest.mark.long
 def test_a_blob_continues_over_passes_that_are_shorter_than_a_full_piece() -> None:
     """A pass of 100 s carries 50 kB, of which headers and the last piece waste up to a third."""
     passes = [("ground", "sat", hour * 3_600, hour * 3_600 + 100) for hour in range(1, 8)]
@@ -189,6 +190,7 @@ def test_a_full_piece_for_an_earlier_release_outlives_its_transmission_and_is_se
     assert server.on_piece_sent(read.packet, world.now + 5 * MINUTE) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rate_bps", "count"), [(9_600, 0), (32e3, 1)])
 def test_no_guardian_is_chosen_behind_a_link_that_heartbeats_would_fill(
     rate_bps: float, count: int

@@ -136,6 +136,7 @@ def test_a_truth_without_errors_changes_nothing():
     assert run(keys | {"truth": {}}).trace_hash == run(keys).trace_hash
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("driver", "mode"),
     [("heap", "full"), ("heap", "packets"), pytest.param("full", "full", marks=pytest.mark.long)],

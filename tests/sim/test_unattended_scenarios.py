@@ -111,6 +111,7 @@ def test_a_reboot_leaves_a_wrong_clock_until_it_is_set(days: int):
         assert world.recorder.lives[1] == (world.now - 5 * SECOND, "restart", "s")
 
 
+@pytest.mark.long
 def test_the_seeds_draw_every_fault_and_read_back_as_they_were_written():
     drawn = [generate_scenario(UNATTENDED_FIRST_SEED + number) for number in range(12)]
     assert {*UNATTENDED_FAULTS, SMALL_DISK} <= {name for each in drawn for name in each.faults}

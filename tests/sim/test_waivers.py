@@ -49,6 +49,7 @@ def test_no_waiver_applies_while_a_majority_survives() -> None:
     assert waivers_after_recovery(world) == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lose", [World.destroy, World.wipe])
 def test_a_job_that_is_stuck_with_a_majority_is_a_violation(lose, monkeypatch) -> None:
     monkeypatch.setattr(RaftNode, "_on_vote_request", lambda *arguments: None)

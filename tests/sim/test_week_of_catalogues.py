@@ -20,6 +20,8 @@ from tests import outside_data
 from tests.sim.daily_catalogs import SATELLITES, element_sets
 from tests.sim.modes.drawn_traffic import scenario_with
 
+pytestmark = pytest.mark.long
+
 DAYS = range(6)
 LAUNCH_DAY = 2
 RETIREMENT_DAY = 3
@@ -92,7 +94,6 @@ def first_chance(topology: Topology, arrivals: Arrivals, name: str, at: Instant)
     return min(begin for begin, finish in spans if finish - begin >= CATCH_UP_NS)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @outside_data.needs(*(f"data/week/planet-2026-07-{19 + day}.tle.gz" for day in DAYS))
 def test_a_week_of_changes_needs_no_restart_and_fails_no_job(tmp_path: Path) -> None:

@@ -31,6 +31,7 @@ def times_s(keys: dict[str, Any], seed: int = 1, warn: Any = print) -> list[floa
     return [(step.at - scenario.start) / SECOND for step in steps if step.action.source == "a"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("table", "keys", "rate_hz"),
     [
@@ -110,6 +111,7 @@ def test_an_output_takes_the_time_of_its_size(mode: str):
     assert 4.11 < (job.ended_at - job.submitted_at) / SECOND < 4.6
 
 
+@pytest.mark.long
 def test_each_call_of_a_script_draws_its_own_arrivals(tmp_path: Path):
     body = """
         await mesh.run_until(2)
@@ -119,6 +121,7 @@ def test_each_call_of_a_script_draws_its_own_arrivals(tmp_path: Path):
     assert len({job.submitted_at for job in run(tmp_path, body, **PAIR, duration="6s").jobs}) == 6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_transfer_arrives_with_its_last_byte(tmp_path: Path, driver: Any):
     body = """

@@ -181,6 +181,7 @@ def test_gossip_levels_all_tables_within_two_seconds():
 # --- loss and partition -----------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_over_lossy_links_every_packet_arrives_or_is_reported():
     world = cabled("ab", "bc", "cd", "ac", physics=WorldOptions(loss=0.05, drops_lost_frames=True))
     world.run_for(60 * SECOND)

@@ -39,6 +39,7 @@ def job(**keys: Any) -> dict[str, Any]:
     return {"do": "submit", "from": "a", "to": "a", "at": "5s", "shards": 3, **keys}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["60s", "-60s"])
 @pytest.mark.parametrize("node", ["a", "b"])
 def test_short_lived_packets_and_letters_arrive_while_a_clock_is_set(node: str, by: str) -> None:

@@ -57,6 +57,7 @@ def states(world: World, *letters: PacketId) -> list[str | None]:
     return [world.node("n1").letters.outbox.state(each) for each in letters]
 
 
+@pytest.mark.long
 @ERRORS
 @pytest.mark.parametrize("reboots", [True, False])
 def test_letters_from_before_and_under_a_wrong_date_arrive(error_ns: int, reboots: bool) -> None:
@@ -82,6 +83,7 @@ def test_a_letter_lasts_its_lifetime_under_a_date_that_stays_wrong(error_ns: int
     assert states(world, letter) == ["expired"]
 
 
+@pytest.mark.long
 @ERRORS
 def test_a_relay_keeps_a_durable_packet_until_its_date_is_right(error_ns: int) -> None:
     world = line((0, 1, 1, 5), (1, 2, 1, 2), (1, 2, 30, 35))
@@ -106,6 +108,7 @@ def test_a_read_letter_is_remembered_over_a_date_in_the_future() -> None:
     assert mailbox.usage().remembered == 0
 
 
+@pytest.mark.long
 @ERRORS
 def test_the_station_sees_a_wrong_date_at_the_next_pass_until_it_is_right(error_ns: int) -> None:
     world = three_passes()

@@ -96,6 +96,7 @@ def test_planted_bug_breaks_an_invariant(bug: type[Dispatcher], broken: str) -> 
             run_seed(seed, bug)
 
 
+@pytest.mark.long
 def test_quick_calls_share_batches_up_to_the_limit() -> None:
     pool = pool_of(2)
     pool.submit([200] * 10_000)

@@ -16,6 +16,8 @@ from meshd.apps.executor.own_modules import OwnModules
 from tests.cli.conftest import meshd, up
 from tests.patience import HUNG_S
 
+pytestmark = pytest.mark.long
+
 PROJECT = {
     "shop/__init__.py": "from . import tax\n",
     "shop/tax.py": "RATE = 19\ndef fail():\n    raise ValueError(RATE)\n",
@@ -87,7 +89,6 @@ def write(folder: Path, files: Mapping[str, str]) -> None:
         (folder / name).write_text(text)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_workers_see_whole_packages_in_one_version(tmp_path: Path) -> None:
     project = tmp_path / "my project"
@@ -123,7 +124,6 @@ def reply() -> object:
     return modules.source("mine")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_bytecode", [True, pytest.param(False, marks=pytest.mark.linux)])
 @pytest.mark.parametrize(
     "source",

@@ -109,6 +109,7 @@ def test_a_file_that_changes_while_it_is_read_is_refused(tmp_path):
         list(chunks)
 
 
+@pytest.mark.long
 async def test_every_entry_is_published_or_pending_with_a_reason(daemon, camera):
     (camera / "day").mkdir()
     for name in ("day/12:00 é.raw", "a.part", ".hidden", "back\\slash"):
@@ -131,6 +132,7 @@ async def test_every_entry_is_published_or_pending_with_a_reason(daemon, camera)
     await until(lambda: "a" in contents(daemon))
 
 
+@pytest.mark.long
 async def test_a_full_node_leaves_a_file_in_its_folder_until_there_is_room(daemon, camera):
     pictures = {name: name.encode() * 600_000 for name in "ab"}
     for age, (name, data) in enumerate(pictures.items()):
@@ -147,6 +149,7 @@ async def test_a_full_node_leaves_a_file_in_its_folder_until_there_is_room(daemo
     assert contents(daemon) == {"b": pictures["b"]}
 
 
+@pytest.mark.long
 async def test_a_moved_file_is_not_replaced_by_a_namesake(daemon, camera):
     watch(daemon, camera, move=True)
     (camera / "picture").write_bytes(b"first")
@@ -231,6 +234,7 @@ async def test_the_records_of_release_0_4_0_are_read_and_left_for_it(daemon, gro
     assert json.loads(saved.read_text())[0]["taken"] == {"old": version, "new": version}
 
 
+@pytest.mark.long
 async def test_a_file_whose_deletion_failed_is_not_published_again(daemon, camera, monkeypatch):
     take(camera, "picture", b"first")
     with monkeypatch.context() as patch:
@@ -292,6 +296,7 @@ async def test_a_file_that_stays_unpublished_is_a_problem(daemon, camera, monkey
     await until(lambda: not list(daemon.context.restore_failures))
 
 
+@pytest.mark.long
 async def test_a_retention_makes_room_in_a_store_that_holds_only_one_file(group, camera):  # noqa: F811
     daemon = await group.up("sat", Config(name="sat", blobs_max_mb=1, files_max_mb=1))
     await publish(daemon.context, "a", stream(b"a" * 600_000))
@@ -357,6 +362,7 @@ async def test_a_file_that_was_lost_while_its_folder_was_away_is_published_again
     await until(lambda: contents(daemon) == {"picture": PICTURE})
 
 
+@pytest.mark.long
 async def test_a_moved_file_is_deleted_only_after_its_copy_is_verified(daemon, camera):
     take(camera, "picture", PICTURE)
     watch(daemon, camera)

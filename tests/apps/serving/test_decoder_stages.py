@@ -49,6 +49,7 @@ def step(stage: DecoderStage, begin: int, end: int, data: bytes = b"") -> Reply:
     return stage.step(RunStep(1, begin, end - begin, data, Sampling(0, 0.0), begin))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "more", "bits", "error"),
     [

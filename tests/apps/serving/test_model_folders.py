@@ -168,6 +168,7 @@ def test_no_other_cut_has_a_smaller_largest_stage(tmp_path: Path) -> None:
         assert max(stage.size_bytes for stage in plan_stages(config, 8, count)) == best
 
 
+@pytest.mark.long
 def test_weights_are_downloaded_only_for_a_model_that_can_be_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

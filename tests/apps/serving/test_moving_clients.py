@@ -9,8 +9,9 @@ from protocols.types import MILLISECOND, MINUTE, SPEED_OF_LIGHT_KM_S
 from sim.benchmarks.moving_clients import ClientLoad
 from tests.bench.moving_clients import outcome_of
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_handovers_lose_no_frame_and_keep_their_gaps() -> None:
     outcome = outcome_of(ClientLoad(clients=6), 15 * MINUTE)
     both = outcome.samples[2]

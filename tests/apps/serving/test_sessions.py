@@ -15,6 +15,7 @@ from protocols.types import MILLISECOND, NodeId
 A, B, C = map(NodeId, "abc")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_no_frame_is_lost_doubled_or_overtaken(seed: int) -> None:
     rng = Random(seed)

@@ -33,6 +33,7 @@ def allowed(rules: list[Exposure]) -> set[tuple[str, str, int, str]]:
     }
 
 
+@pytest.mark.long
 def test_a_removal_is_the_set_difference_or_is_refused() -> None:
     rng = Random(1)
 

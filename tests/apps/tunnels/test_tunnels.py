@@ -26,6 +26,8 @@ from tests import patience
 from tests.apps.tunnels.tunnel_ports import port_of
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 
+pytestmark = pytest.mark.long
+
 
 @asynccontextmanager
 async def diamond(folder: Path) -> AsyncIterator[tuple[DaemonGroup, Daemon, Daemon, int]]:
@@ -69,7 +71,6 @@ async def echoed(stream: trio.SocketStream, data: bytes) -> bytes:
         return b"".join([part async for part in stream])
 
 
-@pytest.mark.long
 async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (group, near, far, port):
         async with aclosing(near.api.tunnels.forward(ForwardRequest(f"0:far:{port}"))) as rows:
@@ -96,7 +97,6 @@ async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_p
         assert "stream" not in str(near.api.events.counts) + str(far.api.events.counts)
 
 
-@pytest.mark.long
 async def test_a_relay_that_dies_with_packets_in_custody_costs_no_byte(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (group, near, far, port):
         far.api.tunnels.expose(ExposeRequest([str(port)]))
@@ -115,7 +115,6 @@ async def test_a_relay_that_dies_with_packets_in_custody_costs_no_byte(tmp_path:
         assert len(daemons) == 3
 
 
-@pytest.mark.long
 async def test_datagrams_keep_their_bounds_and_their_senders(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (_, near, far, _):
         server, *clients = [trio.socket.socket(type=socket.SOCK_DGRAM) for _ in range(3)]
@@ -133,7 +132,6 @@ async def test_datagrams_keep_their_bounds_and_their_senders(tmp_path: Path) -> 
             each.close()
 
 
-@pytest.mark.long
 async def test_the_proxy_speaks_socks5(tmp_path: Path) -> None:
     """Check the proxy against the byte sequences that RFC 1928 specifies."""
 
@@ -162,7 +160,6 @@ async def test_the_proxy_speaks_socks5(tmp_path: Path) -> None:
                     await stream.aclose()
 
 
-@pytest.mark.long
 async def test_garbage_and_too_many_streams_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,6 +27,7 @@ def refusal(response: httpx.Response) -> tuple[int, str]:
     return response.status_code, response.json()["error"]["code"]
 
 
+@pytest.mark.long
 async def test_socket_is_private_and_goes_with_the_server(tmp_path: Path) -> None:
     async with serving(tmp_path, FakeBackend()) as client:
         mode = (tmp_path / "api.sock").stat().st_mode
@@ -158,6 +159,7 @@ async def test_blobs_are_streamed_both_ways(tmp_path: Path) -> None:
         assert (await client.get("/v1/blobs/any")).content == data
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("method", "path", "body", "expected"),
     [
@@ -189,6 +191,7 @@ async def test_bad_requests_are_refused_with_a_code(
     assert backend.stopped == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("failure", "status"),
     [
@@ -274,6 +277,7 @@ async def test_a_blob_that_is_refused_once_it_is_read_keeps_its_code(tmp_path: P
         assert refusal(await client.put("/v1/blobs", content=b"x")) == (503, "store-full")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("sent", "statuses"),
     [

@@ -17,6 +17,8 @@ from meshd.daemon.api.server import serve_control_socket, serve_tcp
 from protocols.errors import NotFound
 from tests import patience
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("is_shared", [False, True], ids=["control socket", "shared API"])
 def test_a_model_that_ends_just_after_the_probe_does_not_hang_its_client(

@@ -268,6 +268,7 @@ def test_small_blobs_keep_the_folder_within_the_limit(disk: BlobStore, size: int
     assert BlobStore(disk.folder, LIMIT).cids() == disk.cids()
 
 
+@pytest.mark.long
 def test_both_stores_evict_the_same_blobs(disk: BlobStore) -> None:
     memory = MemoryBlobStore(LIMIT)
     rng = Random(2)

@@ -278,6 +278,7 @@ def test_idle_unfinished_blobs_are_evicted_after_the_cache(store: BlobStore) -> 
     assert store.write(NAME, 0, b"x", 300 * K) == "partial"
 
 
+@pytest.mark.long
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(1, 40)), max_size=8), st.booleans())
 def test_a_partial_blob_knows_its_ranges_after_it_was_closed(

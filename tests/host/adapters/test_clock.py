@@ -118,6 +118,7 @@ def test_epoch_without_anchor_starts_now() -> None:
     assert mission.now() == 1014
 
 
+@pytest.mark.long
 @given(
     st.floats(min_value=1e-3, max_value=1e5),
     st.lists(st.integers(min_value=0, max_value=10**15), max_size=20),
@@ -132,6 +133,7 @@ def test_mission_time_never_goes_back(speed: float, steps: list[int]) -> None:
         last = mission.now()
 
 
+@pytest.mark.long
 @given(st.floats(min_value=1e-3, max_value=1e5), st.integers(min_value=1, max_value=10**15))
 def test_the_real_wait_is_long_enough(speed: float, wait: int) -> None:
     oscillator = Oscillator()

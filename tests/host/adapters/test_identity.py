@@ -26,6 +26,7 @@ BOB = Identity.from_seed(b"b" * 32)
 """A second identity, which has signed nothing."""
 
 
+@pytest.mark.long
 @given(st.binary(min_size=32, max_size=32))
 def test_node_id_against_libp2p(seed: bytes) -> None:
     peer_id = ID.from_pubkey(create_new_key_pair(seed or None).public_key).to_base58()

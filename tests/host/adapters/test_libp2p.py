@@ -31,6 +31,8 @@ from tests.host.adapters.libp2p_hosts import (
     until,
 )
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_link_comes_up_at_both_ends() -> None:
     async with running_hosts(2) as (a, b):
@@ -105,7 +107,6 @@ async def test_two_nodes_that_dial_each_other_at_once_have_two_links() -> None:
         assert sorted(up.dialled for up in a.of(LinkUp)) == [False, True]
 
 
-@pytest.mark.long
 async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
     async with running_hosts(2, emulate=lambda node: 0.2) as (a, b):
         link, _ = await join(a, b)
@@ -151,7 +152,6 @@ async def test_outbox_is_bounded() -> None:
         assert await b.event(LinkDown) == LinkDown(link_b, "peer-closed")
 
 
-@pytest.mark.long
 async def test_a_peer_that_reads_nothing_is_dropped() -> None:
     limits = TransportLimits(link=LinkLimits(write_seconds_max=0.5, outbox_bytes_max=30_000_000))
     async with running_hosts(1, limits=limits) as (a,), raw_host(9) as host:
@@ -162,7 +162,6 @@ async def test_a_peer_that_reads_nothing_is_dropped() -> None:
         assert await a.event(LinkDown) == LinkDown(up.link, "write-timeout")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("data", "code"),
     [
@@ -186,7 +185,6 @@ async def test_a_bad_frame_ends_its_link_alone(data: bytes, code: str) -> None:
         assert not b.of(LinkDown)
 
 
-@pytest.mark.long
 async def test_kill_9_is_noticed() -> None:
     code = f"""
 import trio
@@ -220,7 +218,6 @@ trio.run(main)
         assert not soon.is_over()
 
 
-@pytest.mark.long
 async def test_cancelling_closes_every_socket() -> None:
     before_files = open_files()
     before_tasks = tasks()
@@ -239,7 +236,6 @@ async def test_cancelling_closes_every_socket() -> None:
     assert tasks() == before_tasks
 
 
-@pytest.mark.long
 @pytest.mark.extended
 async def test_a_hundred_links_leave_nothing_behind() -> None:
     async with running_hosts(2) as (a, b):
@@ -260,7 +256,6 @@ async def test_a_hundred_links_leave_nothing_behind() -> None:
         assert (open_files(), tasks()) == before
 
 
-@pytest.mark.long
 async def test_links_do_not_use_up_a_hosts_inbound_slots() -> None:
     # py-libp2p's own listener keeps a slot for every connection it ever took.
     async with running_hosts(2, limits=TransportLimits(links_max=2)) as (a, b):

@@ -63,6 +63,7 @@ async def answers_to(stream: Any, *messages: Any) -> list[Any]:
     return [codec.decode(frame) for frame in frames]
 
 
+@pytest.mark.long
 async def test_requests_and_links_share_a_host() -> None:
     fake = FakeService(blobs={})
     async with running_hosts(2, requests=ClientRequests(fake)) as (a, b), raw_host(9) as host:
@@ -152,6 +153,7 @@ async def test_a_peer_that_sends_beyond_its_window_is_disconnected() -> None:
         assert 0 < unread_max <= 2 * WINDOW_BYTES_MAX
 
 
+@pytest.mark.long
 async def test_a_peer_that_fills_many_streams_is_disconnected_at_four_megabytes() -> None:
     """Each stream stays within its window, so their sum needs a limit of its own."""
     fake = FakeService(hold=trio.Event())

@@ -30,6 +30,7 @@ from tests.host.adapters.libp2p_hosts import (
 )
 
 
+@pytest.mark.long
 async def test_another_node_at_the_address() -> None:
     async with running_hosts(3) as (a, b, c):
         transport = b.addresses[0].rpartition("/p2p/")[0]
@@ -40,6 +41,7 @@ async def test_another_node_at_the_address() -> None:
         await until(lambda: len(b.links._host.get_network().connections) == 1)
 
 
+@pytest.mark.long
 async def test_a_refused_dial_is_not_remembered() -> None:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -55,6 +57,7 @@ async def test_a_refused_dial_is_not_remembered() -> None:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_addresses_are_tried_in_order() -> None:
     async with running_hosts(2) as (a, b):
         a.links.open(b.node, ("nonsense", "/ip4/127.0.0.1/tcp/1", *b.addresses))

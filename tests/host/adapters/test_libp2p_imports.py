@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import sys
 from meshd.host.adapters.libp2p.slim_import import UNUSED, import_libp2p
@@ -19,7 +21,6 @@ print(requests.get.__module__)
 """A script that prints which unused packages were imported, then uses one of them."""
 
 
-@pytest.mark.long
 def test_unused_parts_are_imported_at_their_first_use() -> None:
     process = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True

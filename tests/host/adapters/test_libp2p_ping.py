@@ -12,6 +12,8 @@ from meshd.host.adapters.libp2p.links import TransportLimits
 from tests import patience
 from tests.host.adapters.libp2p_hosts import raw_host, raw_stream, running_hosts, until
 
+pytestmark = pytest.mark.long
+
 
 async def test_identify_names_meshd_and_its_version() -> None:
     async with running_hosts(1) as (node,), raw_host(9) as host:
@@ -21,7 +23,6 @@ async def test_identify_names_meshd_and_its_version() -> None:
             answer += await stream.read(4_096)
 
 
-@pytest.mark.long
 async def test_pings_keep_a_limited_number_of_connections_open(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

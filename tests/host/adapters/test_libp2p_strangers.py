@@ -32,6 +32,8 @@ from tests.host.adapters.libp2p_hosts import (
     until,
 )
 
+pytestmark = pytest.mark.long
+
 
 async def wait_for_close(stream: trio.SocketStream) -> None:
     with suppress(trio.BrokenResourceError):
@@ -39,7 +41,6 @@ async def wait_for_close(stream: trio.SocketStream) -> None:
             pass
 
 
-@pytest.mark.long
 async def test_a_daemon_keeps_serving_despite_malformed_connections() -> None:
     before = open_files()
     async with running_hosts(2, limits=TransportLimits(negotiate_s=0.6)) as (a, b):
@@ -62,7 +63,6 @@ async def test_a_daemon_keeps_serving_despite_malformed_connections() -> None:
     await until(lambda: open_files() == before)
 
 
-@pytest.mark.long
 async def test_a_connection_without_a_link_is_dropped() -> None:
     async with (
         running_hosts(1, limits=TransportLimits(negotiate_s=0.5)) as (a,),
@@ -74,7 +74,6 @@ async def test_a_connection_without_a_link_is_dropped() -> None:
         assert a.events == []
 
 
-@pytest.mark.long
 async def test_links_are_bounded_in_all_and_for_each_node() -> None:
     limits = TransportLimits(links_max=3, links_per_node_max=2)
     async with running_hosts(1, limits=limits) as (hub,), raw_host(9) as host, raw_host(8) as other:
@@ -87,7 +86,6 @@ async def test_links_are_bounded_in_all_and_for_each_node() -> None:
         assert (await failure(hub, identity(9).node_id, *ANYWHERE)).code == "too-many-links"
 
 
-@pytest.mark.long
 async def test_streams_on_a_connection_are_bounded() -> None:
     async with running_hosts(1) as (a,), raw_host(9) as host:
         _, connection = await raw_stream(host, a)
@@ -101,7 +99,6 @@ async def test_streams_on_a_connection_are_bounded() -> None:
         assert not a.of(LinkDown)
 
 
-@pytest.mark.long
 async def test_identify_and_ping_are_answered() -> None:
     async with running_hosts(1) as (a,), raw_host(9) as host:
         await raw_stream(host, a)

@@ -345,6 +345,7 @@ NAMES = st.sampled_from("abcdef")
 """A strategy for stage names."""
 
 
+@pytest.mark.long
 @given(st.dictionaries(NAMES, st.lists(NAMES, max_size=3, unique=True), max_size=6))
 def test_stages_are_in_topological_order_or_a_cycle_is_named(
     graph: dict[str, list[str]],

@@ -12,6 +12,8 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 from meshd.host.jobfiles.onnx_split import split_model
 from tests.host.jobfiles.staged_models import assert_same
 
+pytestmark = pytest.mark.long
+
 TEXTS = 4
 """The number of texts in the batch."""
 
@@ -33,7 +35,6 @@ def sentence_model() -> Path:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("count", [2, 3, 6])
-@pytest.mark.long
 def test_stages_of_a_transformer_have_equal_work(sentence_model: Path, count: int) -> None:
     token_ids = np.random.default_rng(1).integers(1000, 20_000, (TEXTS, TOKENS))
     feed = {

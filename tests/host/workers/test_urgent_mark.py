@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 from worker_harness import WorkerHarness
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_only_the_run_that_creates_the_mark_is_urgent(
     harness: WorkerHarness, tmp_path: Path
 ) -> None:

@@ -10,11 +10,12 @@ import pytest
 
 from tests import patience
 
+pytestmark = pytest.mark.long
+
 WORKER = [sys.executable, "-P", "-m", "meshd.host.workers.child.main"]
 """The command line that starts a worker process."""
 
 
-@pytest.mark.long
 def test_a_worker_imports_no_network_and_no_keys() -> None:
     program = (
         "import sys; from meshd.host.workers.child.main import *; "
@@ -33,7 +34,6 @@ def test_a_worker_imports_no_network_and_no_keys() -> None:
     }
 
 
-@pytest.mark.long
 def test_a_worker_ends_when_its_daemon_is_gone(tmp_path: Path) -> None:
     process = subprocess.run(
         WORKER, input=b"", capture_output=True, timeout=patience.HUNG_S, cwd=tmp_path
@@ -42,7 +42,6 @@ def test_a_worker_ends_when_its_daemon_is_gone(tmp_path: Path) -> None:
     assert b"ready" in process.stdout
 
 
-@pytest.mark.long
 def test_malformed_data_on_its_pipe_ends_a_worker(tmp_path: Path) -> None:
     nonsense = b"\x00\x00\x00\x03abc"
     process = subprocess.run(

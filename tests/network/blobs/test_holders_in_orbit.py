@@ -110,6 +110,7 @@ def test_a_restarted_source_knows_the_size_and_sends_one_copy() -> None:
     assert copies(world, cid, *SATELLITES) == pytest.approx(1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "laser_bps"),
     [(UPLINK + LASERS, 8.0 * MEGABYTE), ([("g", "a", 0, 9_000), ("g", "b", 0, 9_000)], 1e9)],
@@ -159,6 +160,7 @@ def test_two_stations_on_a_cable_bring_a_blob_down_once() -> None:
     assert copies(world, cid, "g", "h") == pytest.approx(1, abs=0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fate", "limit_s"), [("cancels early", 4), ("dies", 20)])
 def test_one_other_satellite_takes_over_from_a_first_fetcher_that(fate: str, limit_s: int) -> None:
     world = sky(UPLINK + LASERS, "flows")
@@ -174,6 +176,7 @@ def test_one_other_satellite_takes_over_from_a_first_fetcher_that(fate: str, lim
     assert copies(world, cid, *"acd") == pytest.approx(1, abs=0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["full", "flows"])
 def test_a_first_fetcher_that_cancels_midway_finishes_for_those_who_wait(mode: str) -> None:
     world = sky(UPLINK + LASERS, mode)
@@ -186,6 +189,7 @@ def test_a_first_fetcher_that_cancels_midway_finishes_for_those_who_wait(mode: s
     assert world.node("b").blobs.pins.counts[cid] == 0
 
 
+@pytest.mark.long
 def test_a_cancelled_fetch_ends_once_nobody_waits_for_it() -> None:
     world = sky(UPLINK + LASERS, "flows")
     cid = stored(world, size=10 * SIZE)
@@ -233,6 +237,7 @@ def test_a_route_of_known_high_rate_needs_no_slow_start(mode: str) -> None:
     assert seconds_until(world, cid, "b") <= 0.7
 
 
+@pytest.mark.long
 def test_a_first_fetcher_inherits_the_priority_of_a_node_that_waits_for_it() -> None:
     world = sky(UPLINK + LASERS, "flows")
     cid = stored(world)

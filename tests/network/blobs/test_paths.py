@@ -11,8 +11,9 @@ from protocols.types import MINUTE, SECOND
 from sim.world import World
 from tests.bench.simulated_transfers import side_by_side, simulated_s
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.parametrize(
     ("mbps", "light_ms", "size_mb", "share"),
     [
@@ -30,7 +31,6 @@ def test_a_blob_fills_its_paths_and_is_sent_once(
     assert world.medium.bytes_carried < 1.05 * 2 * size_mb * 10**6
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("relay", ["n1", "n3"])
 def test_the_other_paths_go_on_when_one_is_lost(relay: str) -> None:
     world = side_by_side([20, 20, 20], 10)
@@ -38,7 +38,6 @@ def test_the_other_paths_go_on_when_one_is_lost(relay: str) -> None:
     assert simulated_s(world, 40 * 10**6) < 8 * 40 / 20
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_earlier_release", [False, True])
 def test_the_window_follows_the_bandwidth_delay_product_unless_the_source_is_old(
     monkeypatch: pytest.MonkeyPatch, is_earlier_release: bool

@@ -253,6 +253,7 @@ def world_before_a_switch(*, is_fetched: bool, at_s: int = 600) -> NotingWorld:
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("late", ["a", "b", "ab"])
 @pytest.mark.parametrize(("is_fetched", "late_s"), [(True, 40), (False, 200)])
 def test_a_node_that_switches_late_suspects_nobody(late, is_fetched, late_s) -> None:
@@ -265,6 +266,7 @@ def test_a_node_that_switches_late_suspects_nobody(late, is_fetched, late_s) -> 
     assert world.doubts == []
 
 
+@pytest.mark.long
 def test_no_shard_runs_again_because_its_coordinator_switches_late() -> None:
     world = world_before_a_switch(is_fetched=True, at_s=590)
     job = submit_job(world, Submit(source="b", sink="b", shards=3, estimate_s=60, guardians=1))
@@ -360,6 +362,7 @@ def test_no_work_is_taken_that_would_end_after_the_last_contact() -> None:
     assert world.node("X").router.outages.work_ends_at(leaver, 0) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("informed", [RING, RING[1:]])
 def test_the_shards_of_a_retired_satellite_run_elsewhere_without_a_failure(informed) -> None:
     world = world_of(ring("old", RING))

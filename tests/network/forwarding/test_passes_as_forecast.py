@@ -26,6 +26,7 @@ def arrival_s(world, packet):
     return world.recorder.sent[packet].arrived_at / SECOND
 
 
+@pytest.mark.long
 @either_dials
 @pytest.mark.parametrize("start", [830, 880, 1020, 1120, 1225])
 def test_packets_cross_a_pass_that_has_moved_by_up_to_three_minutes(seed, start):

@@ -337,6 +337,7 @@ def test_two_tables_are_reconciled_by_digests() -> None:
     assert settle(left, right, T0 + SECOND) == 2
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(
     st.dictionaries(st.integers(0, 60), st.integers(1, 4)),

@@ -14,10 +14,11 @@ from sim.scenario.files import scenario_from_mapping
 from sim.scenario.topology import build_topology
 from sim.world import submit_job
 
+pytestmark = pytest.mark.long
+
 STATIONS = ("London", "Sydney", "Lima")
 
 
-@pytest.mark.long
 def test_a_satellites_beacon_reaches_every_station_and_no_other_satellite() -> None:
     scenario = scenario_from_mapping(
         dict.fromkeys(("name", "question", "method", "expectation"), "beacons")

@@ -43,6 +43,7 @@ both_dial = pytest.mark.parametrize("seed", [1, 2, 3])
 """The seed decides the node ids, and so which end of a link dials."""
 
 
+@pytest.mark.long
 @both_dial
 def test_a_satellite_that_misses_two_passes_is_gone_until_it_returns(seed: int) -> None:
     """Each pass is judged three minutes after its end, at minutes 9 and 19."""

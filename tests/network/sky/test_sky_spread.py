@@ -168,6 +168,7 @@ def test_a_full_disk_delays_a_node_but_not_those_behind_it() -> None:
     assert numbers(world, "b") == [1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_later_pass", [False, True])
 def test_a_holder_that_has_failed_is_tried_again_in_its_next_pass(has_later_pass: bool) -> None:
     """The other holder, n2, has never failed, but n1 can reach it only much later or not at all."""

@@ -86,6 +86,7 @@ def test_a_reader_that_stops_stops_the_writer_at_one_window() -> None:
     assert len(path.read[1]) == path.sent_bytes == 3 * WINDOW_BYTES
 
 
+@pytest.mark.long
 def test_a_slow_link_is_filled_without_a_long_queue_or_copies() -> None:
     path = Path(0, rate_bps=10e6)
     path.ends[0].write(bytes(40 << 20))

@@ -230,6 +230,7 @@ def test_a_disk_that_blocks_every_commit_does_not_block_its_report(
     assert "disk-full" in shown(world)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("flaps", "most"), [(False, 8), (True, 32)])
 def test_changes_every_minute_for_four_hours_cause_few_reports(flaps: bool, most: int) -> None:
     assert 3 < count_reports(wired(), "a", 240, MINUTE, flaps=flaps) <= most
@@ -269,6 +270,7 @@ def test_the_least_recent_dossier_makes_room(monkeypatch: pytest.MonkeyPatch) ->
     assert sum(key.startswith(DOSSIER_ROW) for key in world.host("a").rows) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("operators", [0, 1])
 @pytest.mark.parametrize("off_ns", [-400 * DAY, 400 * DAY])
 def test_a_station_sees_a_clock_that_is_far_off_and_tells_the_others(

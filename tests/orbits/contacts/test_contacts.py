@@ -82,6 +82,7 @@ def margin_of(policy: LinkPolicy, p: np.ndarray, q: np.ndarray, up: np.ndarray |
     return float(margin_at(scene, constraints_of(policy), (0, 1), kind, (0, 0.0)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("h_km", "length_km"),
     [(340, 3701.8), (500, 4733.4), (550, 5016.6), (630, 5443.0), (1000, 7135.6), (2000, 10674.4)],
@@ -227,6 +228,7 @@ def test_the_plan_agrees_with_geometry_at_random_instants(preset: str) -> None:
         assert set(plan.open_at(at)) - close == seen - close
 
 
+@pytest.mark.long
 def test_iss_passes_over_bluffton_against_skyfield() -> None:
     sky = sky_from_catalog(
         parse_tle(

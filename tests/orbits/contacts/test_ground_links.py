@@ -24,6 +24,8 @@ from meshd.orbits.sky import (
 from meshd.orbits.sky.elements import make_catalog
 from protocols.types import HOUR, MINUTE
 
+pytestmark = pytest.mark.long
+
 T0 = parse_time("2026-06-28T12:07:00Z")
 """The start of the planning window in these tests."""
 
@@ -67,7 +69,6 @@ def test_no_pass_is_lost_by_skipping_knots(elevation_deg: float) -> None:
     assert np.array_equal(spans, ground_edge_spans(unskipped, constraints_of(policy), pairs))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("antennas", [1, 3])
 def test_the_highest_satellite_at_the_start_of_a_slot_is_held_through_it(
     sky: Sky, antennas: int
@@ -103,7 +104,6 @@ def test_the_satellite_in_view_for_longest_is_held_until_it_sets(sky: Sky) -> No
     assert sets > 10
 
 
-@pytest.mark.long
 def test_no_station_holds_more_links_than_antennas(sky: Sky) -> None:
     for ground in ("highest", "longest"):
         plan = plan_of(sky, ground, 2)
@@ -112,7 +112,6 @@ def test_no_station_holds_more_links_than_antennas(sky: Sky) -> None:
             assert all(held.count(station) <= 2 for station in set(held))
 
 
-@pytest.mark.long
 def test_windows_agree_on_the_links_held(sky: Sky) -> None:
     for ground in ("highest", "longest"):
         policy = replace(policy_for(sky), ground=ground, antennas=2)

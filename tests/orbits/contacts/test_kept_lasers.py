@@ -153,6 +153,7 @@ def test_plans_with_kept_pairs_agree_and_keep_the_terminal_limit(isl: str) -> No
     assert list(update_plan(whole, 7, moved).all_contacts()) == list(rebuilt.all_contacts())
 
 
+@pytest.mark.long
 def test_kept_pairs_give_way_gradually_and_are_gone_after_a_day() -> None:
     policy = policy_for(BASE)
     sky = published(BASE, next_day(), policy, NOON + HOUR)

@@ -16,6 +16,8 @@ from meshd.orbits.kernels.pair_ranking import Orbits
 from meshd.orbits.sky import WALKER_EPOCH, Sky, sky_from_preset
 from protocols.types import MINUTE, SECOND
 
+pytestmark = pytest.mark.long
+
 BLOCK = WALKER_EPOCH // BLOCK_NS
 """The number of the three-hour selection block that contains the epoch of Walker shells."""
 
@@ -37,7 +39,6 @@ def orbits_at(sky: Sky, at: int) -> Orbits:
     return Orbits(out, along, np.cross(out, along), radius, sky.satellites.mean_motions_rad_s())
 
 
-@pytest.mark.long
 def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
     """The candidate pairs match those found from distances sampled over a whole orbit."""
     sky = sky_from_preset("kuiper-3")
@@ -53,7 +54,6 @@ def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
     assert float(mean_range[tuple(pairs)].max()) < MEAN_RANGE_MAX_KM + 20
 
 
-@pytest.mark.long
 def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(sunrise: Sky) -> None:
     orbits = orbits_of(sunrise)
     n = sunrise.n_satellites
@@ -70,7 +70,6 @@ def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(su
 
 
 @pytest.mark.extended
-@pytest.mark.long
 def test_fifty_thousand_satellites_in_129_rings_are_one_mesh(sunrise: Sky) -> None:
     at = WALKER_EPOCH + BLOCK_NS // 2  # far from a block transition
     plan = build_plan(sunrise, policy_for(sunrise), at, at + MINUTE)

@@ -46,6 +46,7 @@ def test_a_plan_of_another_sky_is_refused(plan: ContactPlan, sky: Sky) -> None:
         decode_plan(encode_plan(plan), sky.with_stations([find_city("London")]))
 
 
+@pytest.mark.long
 @given(st.data())
 def test_damaged_files_are_refused(plan: ContactPlan, sky: Sky, data: st.DataObject) -> None:
     encoded = encode_plan(plan)

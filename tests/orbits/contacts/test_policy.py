@@ -21,6 +21,7 @@ def test_empty_rules_leave_the_default_policy() -> None:
     assert policy_with(sky, {"min_elevation_deg": 0.0}).min_elevation_deg == 0.0
 
 
+@pytest.mark.long
 def test_a_stated_elevation_replaces_the_limit_of_length() -> None:
     """Hypatia limits ground links only by range, but an explicit minimum elevation
     overrides that.
@@ -121,6 +122,7 @@ def test_an_invalid_rule_is_named(text: str, message: str) -> None:
     assert refused.value.code == "bad-policy"
 
 
+@pytest.mark.long
 def test_a_cluster_of_satellites_is_connected():
     """A cluster of 81 satellites within a kilometre is linked despite the usual minimum range."""
     sky = sky_from_preset("suncatcher")

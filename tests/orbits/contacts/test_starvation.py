@@ -55,6 +55,7 @@ def test_a_train_with_lasers_starves_as_a_whole_behind_a_higher_satellite() -> N
     assert "starves s0, s1: " in describe_starvation(plan, policy)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("ground", "count"), [("highest", 1), ("longest", 1), ("fair", 0)])
 def test_offline_links_and_scenarios_suggest_fair(ground: str, count: int, tmp_path: Path) -> None:
     start = "2026-01-01T21:00:00Z"

@@ -56,6 +56,7 @@ def test_a_refusal_gives_its_reason(preset: str, rule: str, advice: str) -> None
         policy_with(sky_from_preset(preset), rules_of([rule]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ground", ["all", "highest"])
 def test_new_elements_leave_the_fibre_and_the_rates_as_a_rebuild_would(ground: str) -> None:
     sky = _catalogue().with_stations([*LONDON, find_city("Oslo")])

@@ -12,8 +12,9 @@ from meshd.orbits.lattice import PathFinder
 from meshd.orbits.lattice.kernels import calendar_queue as calendar
 from tests.orbits.lattice.whole_graph import lattice_of
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.parametrize(("words", "bits"), [(0, 24), (64, 24), (8_000, 24), (8_000, 35)])
 def test_entries_leave_in_the_order_of_a_heap(words: int, bits: int) -> None:
     rng = random.Random(words + bits)
@@ -36,7 +37,6 @@ def test_entries_leave_in_the_order_of_a_heap(words: int, bits: int) -> None:
             calendar.enqueue(queues, 0, *entry)
 
 
-@pytest.mark.long
 def test_long_searches_settle_and_find_what_a_search_with_plain_heaps_did() -> None:
     finder = PathFinder(lattice_of("spacex-odc"))
     for ends, at, settled, sites in RECORDED:

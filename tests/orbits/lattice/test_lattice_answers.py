@@ -21,6 +21,7 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from tests.orbits.lattice.whole_graph import START, lattice_of
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", [pytest.param(None, marks=pytest.mark.long), "700ms", "20s"])
 def test_a_timeline_has_the_best_path_of_each_step(step: str | None) -> None:
     finder = PathFinder(lattice_of("kuiper"))
@@ -68,6 +69,7 @@ def test_an_explanation_names_the_link_that_ends_the_path() -> None:
     assert sum(leg["light_ms"] for leg in answer["legs"]) == pytest.approx(answer["one_way_ms"])
 
 
+@pytest.mark.long
 def test_a_laser_link_ends_by_drift_only_between_two_shells() -> None:
     lattice = lattice_of("odc-10k", ())
     reasons = set()
@@ -111,6 +113,7 @@ def test_passes_over_a_region_are_those_of_the_whole_trajectory(radius_km: float
         assert own == pytest.approx(row, abs=0.05)
 
 
+@pytest.mark.long
 def test_topology_metrics_of_a_small_lattice_are_those_of_its_contacts() -> None:
     lattice = lattice_of("iridium", ())
     span = START, START + 20 * MINUTE

@@ -40,6 +40,7 @@ def test_paths_cost_what_dijkstra_finds(name: str, hop_km: float, rules: dict) -
             assert not path.sites or (path.sites[0], path.sites[-1]) == (source, target)
 
 
+@pytest.mark.long
 def test_paths_around_dead_sites_and_links_cost_what_dijkstra_finds() -> None:
     lattice = lattice_of("kuiper")
     finder = PathFinder(lattice)

@@ -201,6 +201,7 @@ def test_the_digest_depends_on_the_elements_and_not_on_the_text() -> None:
     assert plain.digest != parse_tle(text(ISS)).digest
 
 
+@pytest.mark.long
 @given(st.floats(), st.sampled_from(["eccentricity", "mean_motion_rev_day", "raan_deg", "bstar"]))
 def test_check_elements_only_passes_orbits(value: float, name: str) -> None:
     good = Elements("x", 1, 0, 53.0, 0.0, 0.001, 0.0, 0.0, 15.0)

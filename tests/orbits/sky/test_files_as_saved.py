@@ -55,6 +55,7 @@ SAVED = {
 """Functions that encode a text as various programs would save it, keyed by a description."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", SAVED)
 def test_every_format_is_read_however_it_was_saved(tmp_path: Path, how: str) -> None:
     def saved(text: str) -> Path:

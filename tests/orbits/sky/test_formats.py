@@ -163,6 +163,7 @@ def test_blank_lines_and_a_byte_order_mark_do_not_move_the_lines() -> None:
     assert [r.line for r in parse_catalog(f"\ufeff\n\n{text}").refused] == [line + 2]
 
 
+@pytest.mark.long
 @given(st.sampled_from(sorted(WRITERS)), st.integers(0, 4_000), st.text(max_size=4))
 def test_no_change_to_a_document_breaks_its_reader(name: str, at: int, change: str) -> None:
     text = WRITERS[name](MESSAGES)

@@ -122,6 +122,7 @@ def test_telesats_stations_see_through_the_earth_only_under_hypatias_rule() -> N
     assert longest_ns / SECOND * SPEED_OF_LIGHT_KM_S < 2_791.7 + 45
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "lowest"), [("kuiper_630", 25.24), ("starlink_550", 23.65)])
 def test_elevations_of_the_other_two_are_off_by_some_degrees(name: str, lowest: float) -> None:
     sky = sky_from_preset(f"hypatia:{name}")

@@ -77,12 +77,14 @@ def test_mean_motions_are_by_satellite() -> None:
         assert motions[site] == rate
 
 
+@pytest.mark.long
 @given(st.floats(0, 6.283185), st.floats(0, 0.95))
 def test_keplers_equation_is_solved(mean: float, e: float) -> None:
     anomaly = kepler(mean, e)
     assert anomaly - e * math.sin(anomaly) == pytest.approx(mean, abs=1e-13)
 
 
+@pytest.mark.long
 @given(st.floats(-1e-5, 1.2e-3), st.integers(-4_000 * DAY, 4_000 * DAY))
 def test_a_rotation_split_by_days_equals_the_whole_rotation(rate: float, since: int) -> None:
     whole = rate * (since / 1e9)

@@ -136,6 +136,7 @@ def test_j2_drift_against_sgp4(preset: str) -> None:
     assert latitude_rate == pytest.approx(mean_motion_rad_s(shell.altitude_km), rel=4e-3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("preset", sorted(PRESETS))
 def test_walker_velocity_is_the_derivative_of_position(preset: str) -> None:
     sky = sky_from_preset(preset, [find_city("London")])

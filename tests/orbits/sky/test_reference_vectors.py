@@ -83,6 +83,7 @@ PASSES = (("06:25:37", "06:26:58", "06:28:19"), ("12:54:56", "12:56:27", "12:57:
 """The times of rise, culmination and set of two passes in Skyfield's documentation."""
 
 
+@pytest.mark.long
 def test_passes_of_the_space_station_within_a_second() -> None:
     """Rise and set are the start and end of contacts with a minimum elevation of 30 degrees."""
     sky = sky_from_catalog(parse_catalog(ISS), [GroundStation("Bluffton", 40.8939, -83.8917)])

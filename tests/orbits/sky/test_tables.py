@@ -92,6 +92,7 @@ def test_interpolation_agrees_with_the_oem_package(
     assert worst < {3: 5e-3, 5: 5e-4, 7: 1e-5, 8: 1e-4}[degree]
 
 
+@pytest.mark.long
 def test_kernels_against_numpy_polynomials() -> None:
     """Interpolation reproduces a polynomial of its own degree exactly, at any instant."""
     rng = np.random.default_rng(3)
@@ -210,6 +211,7 @@ def test_years_beyond_the_range_of_nanoseconds_are_refused(year: str) -> None:
     assert "years are 1678 to 2261" in caught.value.message
 
 
+@pytest.mark.long
 def test_beyond_its_ends_a_table_is_extended_for_the_choice_of_links() -> None:
     nodes = grid(24 * 60 + 1)
     text = HEADER + "".join(segment(e.name, nodes, sgp4_states(e, nodes)) for e in (LOW, HIGH))

@@ -116,6 +116,7 @@ def test_author_changes_only_its_own_sites():
         proposer.take_stations([OSLO])
 
 
+@pytest.mark.long
 def test_old_ephemeris_covers_the_time_until_the_next_one_begins():
     old = ephemeris(1, 0, 4)
     new = applied(old, version(2, *propose(old, ephemeris(1, 3, 9)).changes))

@@ -35,6 +35,7 @@ def test_the_integral_matches_the_closed_form_for_round_errors(sigma, direction,
     assert found == pytest.approx(expected, rel=1e-6, abs=0)
 
 
+@pytest.mark.long
 @outside_data.needs("data/cara/expected.csv", "data/cara/*.cdm")
 def test_nasas_cases_match_and_those_that_nasa_flags_have_a_warning():
     with (CASES / "expected.csv").open() as file:

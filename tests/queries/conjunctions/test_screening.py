@@ -92,6 +92,7 @@ def test_screening_misses_nothing_among_real_satellites():
     assert_same_as_brute_force(subset, 2 * HOUR, 50.0, at_least=50)
 
 
+@pytest.mark.long
 def test_only_pairs_with_a_primary_object_are_screened():
     objects = Sgp4.of(crowd(2, 80))
     is_primary = np.arange(80) >= 60

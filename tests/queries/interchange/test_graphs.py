@@ -83,6 +83,7 @@ def test_names_with_special_characters_are_escaped() -> None:
     )
 
 
+@pytest.mark.long
 def test_czml_is_valid_to_czml3_and_places_sites_where_they_are(
     plan: ContactPlan, sky: Sky
 ) -> None:

@@ -72,6 +72,7 @@ def _check_against_brute_force(text: str, sizes: tuple[int, ...], sources_max: i
                 assert found == expected.get(int(name))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_random_plans_give_the_earliest_arrival_in_the_fewest_hops(seed: int) -> None:
     rng = random.Random(seed)

@@ -21,6 +21,8 @@ from meshd.routing.shortest_path import snapshot_route
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
 
+pytestmark = pytest.mark.long
+
 STEP_S = 5
 """Interval between the exported forwarding states."""
 
@@ -93,7 +95,6 @@ def follow(
     return path
 
 
-@pytest.mark.long
 def test_following_the_states_hop_by_hop_gives_hypatias_paths(folder: Path) -> None:
     found_paths = {(1173, 1241): dict[int, str](), (1174, 1229): dict[int, str]()}
     for at, state in states(folder):
@@ -104,7 +105,6 @@ def test_following_the_states_hop_by_hop_gives_hypatias_paths(folder: Path) -> N
             assert found_paths[ends][at] == path, (ends, at)
 
 
-@pytest.mark.long
 def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None:
     isls = [tuple(map(int, row)) for row in rows(folder / "isls.txt", " ")]
     port: dict[tuple[int, int], int] = {}
@@ -130,7 +130,6 @@ def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None
             assert (own_port, peer_port) == (port[node, next_node], port[next_node, node])
 
 
-@pytest.mark.long
 def test_only_changes_are_written(folder: Path) -> None:
     before: dict[tuple[int, int], tuple[int, int, int]] = {}
     (directory,) = folder.glob("dynamic_state_*")
@@ -146,7 +145,6 @@ def test_only_changes_are_written(folder: Path) -> None:
         assert len(bandwidths) == (0 if at else 1256)
 
 
-@pytest.mark.long
 def test_the_static_files_equal_those_of_satgenpy(folder: Path) -> None:
     lines = (folder / "tles.txt").read_text().splitlines()
     assert lines[0] == "34 34" and lines[1].split()[1] == "0" and len(lines) == 1 + 3 * 1156
@@ -199,7 +197,6 @@ def test_a_folder_states_the_greatest_length_of_its_links() -> None:
     assert files["ground_stations.basic.txt"].splitlines()[-1].startswith("100,Oslo,")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "apart_ms"),
     [("iridium", 0.3), ("starlink-1", 0.3), ("starlink-4", 0.3), ("telesat", 3)],
@@ -255,7 +252,6 @@ def test_no_laser_is_longer_than_its_folder_allows(name: str) -> None:
         assert 1e3 * away.max() < limit_m
 
 
-@pytest.mark.long
 def test_plans_that_hypatia_cannot_represent_are_refused() -> None:
     london = [find_city("London")]
     sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"], london).sky

@@ -220,6 +220,7 @@ def test_tvgutil_builds_the_same_graph(iridium: ContactPlan) -> None:
     assert {str(site + 1) for pair in pairs for site in pair} == set(graph.vertices)
 
 
+@pytest.mark.long
 def test_a_written_plan_reads_back(iridium: ContactPlan) -> None:
     loaded = read_ion("\n".join(write_ion(iridium)), 0)
     assert loaded.refused == ()

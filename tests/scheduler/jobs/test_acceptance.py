@@ -64,6 +64,7 @@ def job_that_c_has_missed(world, strict_s=0):
     return job
 
 
+@pytest.mark.long
 def test_a_member_that_has_nothing_is_not_listed_until_it_has_the_job():
     world = full_mesh()
     told = answers(world)
@@ -77,6 +78,7 @@ def test_a_member_that_has_nothing_is_not_listed_until_it_has_the_job():
     assert durability(world, job).is_safe
 
 
+@pytest.mark.long
 def test_a_guardian_that_has_missed_the_job_elects_the_survivor():
     world = full_mesh()
     job = job_that_c_has_missed(world)
@@ -86,6 +88,7 @@ def test_a_guardian_that_has_missed_the_job_elects_the_survivor():
     assert status_at(world, "b", job) is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_a_learner_that_missed_its_promotion_and_gave_up_elects_the_survivor():
     world = full_mesh()
     world.partition(["b"])
@@ -161,6 +164,7 @@ def test_too_many_evictions_end_an_incarnation(monkeypatch):
     assert (proves("one"), proves("other")) == (False, False)
 
 
+@pytest.mark.long
 def test_a_strict_job_starts_only_when_its_guardians_have_it():
     world = full_mesh()
     told = answers(world)
@@ -225,6 +229,7 @@ def test_a_sink_that_returns_with_an_empty_disk_gets_all_results_again(sink):
     assert stored == expected_outputs(spec)
 
 
+@pytest.mark.long
 def test_a_wiped_guardian_does_not_help_a_deposed_leader_to_commit():
     world = full_mesh()
     job = submit(world, "a", "x", spec_of(world, "a", estimate_s=15.0))
@@ -248,6 +253,7 @@ def test_a_wiped_guardian_does_not_help_a_deposed_leader_to_commit():
     assert [status_at(world, name, job) for name in "ac"] == [JobStatus.CANCELLED] * 2
 
 
+@pytest.mark.long
 def test_a_wiped_guardian_gets_the_job_again_and_outlives_the_leader():
     world = full_mesh()
     job = submit(world, "a", "x", spec_of(world, "c", estimate_s=30.0))
@@ -285,6 +291,7 @@ def test_a_restart_does_not_start_a_job_that_is_being_withdrawn():
     assert not world.recorder.jobs[job].reports["offered"]
 
 
+@pytest.mark.long
 def test_a_withdrawal_that_has_lapsed_is_no_longer_awaited():
     world = full_mesh()
     job = undecided_job(world, deadline_s=10.0)

@@ -146,6 +146,7 @@ def test_a_job_that_is_cancelled_under_the_next_leader_stops() -> None:
     assert status(world, job) is JobStatus.CANCELLED and running(world) == {}
 
 
+@pytest.mark.long
 def test_a_job_can_be_cancelled_at_its_home_after_another_node_has_taken_it_over() -> None:
     world = ring()
     job = submit_long(world)
@@ -180,6 +181,7 @@ def test_a_request_to_cancel_counts_only_from_a_guardian_of_the_same_job() -> No
         assert status(world, job) is expected
 
 
+@pytest.mark.long
 def test_holders_reach_a_member_that_joined_later() -> None:
     """The holders' list of guardians has a member that was lost, and lacks its replacement."""
     world = ring()

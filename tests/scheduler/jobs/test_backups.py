@@ -86,6 +86,7 @@ def test_a_later_stage_takes_the_output_of_the_backup_and_the_straggler_is_stopp
     assert not world.node("a").scheduler.loads.reputation.count(world.host("e").id)
 
 
+@pytest.mark.long
 def test_a_straggler_finishes_by_itself_if_its_backup_is_lost():
     world = star_with_a_slow_node()
     leaves = PlacementSpec(nodes=tuple(world.host(name).id for name in "bcde"))
@@ -121,6 +122,7 @@ def test_the_backup_of_a_later_leader_has_an_epoch_of_that_leaders_term():
     assert job.shards[job.add_copy(0)].epoch >> TERM_BITS == 3
 
 
+@pytest.mark.long
 def test_a_turn_of_a_service_gets_no_backup():
     world = star_with_a_slow_node()
     job = submit(world)

@@ -8,6 +8,8 @@ from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from tests.network.forwarding.spoiled_passes import world_with
 
+pytestmark = pytest.mark.long
+
 FIRST = [("g", "s1", at, at + 200) for at in range(0, 9000, 1500)]
 """The passes of the satellite that gets the work."""
 
@@ -43,7 +45,6 @@ def finish(world, log):
     return log.ended_at // SECOND, steps
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("second_pass", "ends_s"),
     [
@@ -67,13 +68,11 @@ def test_no_second_copy_starts_if_the_holder_would_be_sooner():
     assert finish(world, submit(world)) == (3000, [])
 
 
-@pytest.mark.long
 def test_a_second_copy_starts_after_one_missed_pass_if_it_would_be_sooner():
     world = world_with([*FIRST, *others(2000, 2700)], [*SECOND_LOST, *others(2000, 2700)])
     assert finish(world, submit(world)) == (2700, [("lease-expired", "s1")])
 
 
-@pytest.mark.long
 def test_the_first_result_wins_if_the_second_copy_is_held_up():
     predicted = [*FIRST, *others(2000, 2700, 3700)]
     world = world_with(predicted, [*SECOND_LOST, *others(2000, 3700)])
@@ -84,7 +83,6 @@ def test_the_first_result_wins_if_the_second_copy_is_held_up():
     assert not world.node("s1").scheduler.runner.held and not world.node("s2").scheduler.runner.held
 
 
-@pytest.mark.long
 def test_a_holder_that_was_declared_dead_has_its_work_adopted():
     world = world_with(FIRST, [FIRST[0], *FIRST[3:]])
     ended_s, steps = finish(world, submit(world, 2))

@@ -91,6 +91,7 @@ def test_a_lost_leader_of_idle_groups_is_replaced_within_the_election_timeout(
     assert [len(leaders(world, job)) for job in jobs] == [1] * len(jobs)
 
 
+@pytest.mark.long
 def test_a_node_without_a_quorum_runs_only_a_few_elections_at_a_time(sent, monkeypatch):
     monkeypatch.setattr(replica_table, "ELECTIONS_MAX", 2)
     world = full_mesh()
@@ -114,6 +115,7 @@ def test_idle_groups_keep_their_leader_and_fall_quiet_again_after_a_restart(sent
     assert set(messages_in(world, sent, 4)) == {"NodeHeartbeat", "NodeHeartbeatReply"}
 
 
+@pytest.mark.long
 def test_a_group_whose_leader_steps_down_in_silence_elects_another(sent):
     """The node goes on leading the other groups, so its shared heartbeat does not stop."""
     world = full_mesh()
@@ -151,6 +153,7 @@ def test_a_follower_that_cannot_be_replaced_gets_no_appends_until_it_returns(sen
     assert set(messages_in(world, sent, 4)) == {"NodeHeartbeat", "NodeHeartbeatReply"}
 
 
+@pytest.mark.long
 def test_idle_groups_stay_quiet_across_a_gap(sent, monkeypatch):
     def anyone(router, loads, me, taken, ends_at, now):
         return [node for node in sorted(router.directory.members) if node not in (me, *taken)]
@@ -176,6 +179,7 @@ def test_earlier_guardians_get_every_heartbeat_and_no_more_jobs_than_they_have_r
     assert disks == [3] * 9 + [1]
 
 
+@pytest.mark.long
 def test_a_job_runs_though_its_guardians_are_full(monkeypatch):
     monkeypatch.setattr(replicator, "REPLICATED_JOBS_MAX", 4)
     world = full_mesh("abcd")
@@ -188,6 +192,7 @@ def test_a_job_runs_though_its_guardians_are_full(monkeypatch):
     assert [world.job(job).row.status for job in jobs] == ["completed"] * 2
 
 
+@pytest.mark.long
 def test_ended_groups_are_evicted_long_before_they_fill_a_guardian(monkeypatch):
     monkeypatch.setattr(replicator, "ENDED_REPLICAS_MAX", 2)
     world = full_mesh()
@@ -220,6 +225,7 @@ def test_a_follower_that_returns_with_an_earlier_release_and_no_disk_gets_its_jo
     assert sorted(world.node("c").scheduler.replicator.names()) == sorted(jobs)
 
 
+@pytest.mark.long
 def test_a_busy_group_retransmits_to_a_follower_that_answers_again():
     """Each event in a group could suspend the retransmission that has just been resumed."""
     world = full_mesh()
@@ -235,6 +241,7 @@ def test_a_busy_group_retransmits_to_a_follower_that_answers_again():
     assert progress.next_send_at < world.now + MINUTE
 
 
+@pytest.mark.long
 def test_a_deposed_leader_learns_of_it_from_a_follower_that_never_timed_out():
     """Three of five members can elect a leader, which need not reach the previous one."""
     world = full_mesh()

@@ -55,6 +55,7 @@ def test_a_job_that_publishes_is_not_split():
     assert not can_split(JobSpec("job", "onnx", SHARDS, publish="tiles"))
 
 
+@pytest.mark.long
 def test_a_restarted_leader_fetches_a_lost_blob_from_a_guardian():
     world = full_mesh()
     model = world.store("a", b"model" * 10_000)

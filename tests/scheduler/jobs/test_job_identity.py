@@ -32,6 +32,7 @@ def test_every_attempt_of_an_identity_fits_the_protocol_and_is_found_by_its_id(l
     assert identities_among(JobId(job[:-1] + "X"), [last]) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("job", ["nightly", LONG])
 def test_two_jobs_with_one_id_and_one_sink_both_deliver_their_own_result(job):
     world = full_mesh("abcd")
@@ -72,6 +73,7 @@ def test_guardians_refuse_a_second_job_with_a_bare_id():
     assert [world.node("a").scheduler.sink.result(job, 0)] == list(expected_outputs(spec))
 
 
+@pytest.mark.long
 def test_jobs_with_one_bare_id_that_were_accepted_in_a_partition_both_finish():
     world = full_mesh("abcd")
     world.partition(["d"])

@@ -81,6 +81,7 @@ def test_waiting_jobs_start_by_priority_and_then_by_age():
     assert not cluster.coordinator.queue
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", ["a", "c"])
 def test_an_urgent_job_passes_a_full_queue_whichever_coordinator_filled_it(at):
     cluster = Cluster()

@@ -40,6 +40,7 @@ def run_to(world: World, second: float) -> None:
     world.run_for(round(second * SECOND) - world.now)
 
 
+@pytest.mark.long
 def test_a_satellite_that_is_about_to_set_neither_gets_nor_steals_work() -> None:
     world = fleet({}, sat=0)
     job = submit(world, 4, 70)
@@ -47,6 +48,7 @@ def test_a_satellite_that_is_about_to_set_neither_gets_nor_steals_work() -> None
     assert ended_s(world, job) == 5 + 4 * 70
 
 
+@pytest.mark.long
 def test_a_shard_that_ends_within_the_pass_does_go_up() -> None:
     world = fleet({}, sat=0)
     job = submit(world, 4, 40)
@@ -91,6 +93,7 @@ def test_a_satellite_of_an_earlier_release_gets_no_shard_that_ends_in_a_gap() ->
     assert steps(world, job, "offered") == [(5, "new")]
 
 
+@pytest.mark.long
 def test_a_later_job_counts_the_shards_that_wait_for_a_satellite() -> None:
     world = fleet({"ground": 0}, a=100, b=200)
     first = submit(world, 1, 500)
@@ -101,6 +104,7 @@ def test_a_later_job_counts_the_shards_that_wait_for_a_satellite() -> None:
     assert steps(world, second, "delivered") == [(800, "b")]
 
 
+@pytest.mark.long
 def test_one_renewal_waits_for_the_pass_and_nothing_else_is_sent_into_the_gap() -> None:
     world = fleet({"ground": 0}, sat=0)
     job = submit(world, 1, 900)
@@ -145,6 +149,7 @@ def test_a_cancelled_job_gives_up_the_pass_that_its_unsent_offer_waited_for() ->
     assert world.node("ground").scheduler.coordinator.broker.next_deadline() is None
 
 
+@pytest.mark.long
 def test_a_lost_holder_is_replaced_after_two_missed_passes() -> None:
     """Its second pass is judged at 1,440 s. The other satellite passes at 1,500 and 2,100 s."""
     world = fleet({"ground": 0}, a=0, b=300)
@@ -156,6 +161,7 @@ def test_a_lost_holder_is_replaced_after_two_missed_passes() -> None:
     assert steps(world, job, "delivered") == [(2_100, "b")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restart_s", [200, 590])
 def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder(restart_s: int) -> None:
     world = fleet({"ground": 0}, a=0, b=300)
@@ -168,6 +174,7 @@ def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder(restart_s: in
     assert ended_s(world, job) == 600
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restart_s", [16.0, 26.7])
 def test_a_long_shard_is_renewed_rarely_and_still_claimed_after_a_restart(restart_s: float) -> None:
     """Two pieces of a blob lengthen the lease to 32.6 s, so renewals are at 15.9 and 26.8 s."""
@@ -182,6 +189,7 @@ def test_a_long_shard_is_renewed_rarely_and_still_claimed_after_a_restart(restar
     assert ended_s(world, job) == 600
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("run_s", [20, 300])
 def test_a_restarted_coordinator_awaits_the_rare_renewals_of_a_thin_route(run_s: int) -> None:
     world = fleet({"ground": 0}, rate_bytes=4_000, sat=0)
@@ -203,6 +211,7 @@ def test_short_shards_wait_for_room_in_contact_rather_than_for_a_pass() -> None:
     assert {world.name_of(row.holder) for row in world.job(job).rows} == {"ground"}
 
 
+@pytest.mark.long
 def test_offers_that_wait_for_a_pass_do_not_hold_up_the_rest_of_a_large_job() -> None:
     world = fleet({"ground": 0, "a": 8, "b": 8}, a=100, b=200)
     job = submit(world, 120, 30)
@@ -270,6 +279,7 @@ def test_users_see_the_pass_that_a_shard_waits_for_and_when_its_result_comes() -
         assert (next_pass, expected_at // SECOND) == (awaited, 700)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tenths", range(0, 20, 3))
 def test_a_gap_about_as_long_as_a_lease_causes_no_rerun(tenths: int):
     returns_at = 24 * SECOND + tenths * SECOND // 10

@@ -33,6 +33,7 @@ def leader(world: World, job: JobId) -> str:
     return next(h.name for h in hosts if h.node and h.node.scheduler.coordinator.find(job))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("retries", [0, 3])
 def test_a_failed_shard_runs_as_often_as_asked_and_a_retry_runs_only_that_shard(retries) -> None:
     world = ring(("a", "d"))

@@ -77,6 +77,7 @@ def starts(world):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("status", [JobStatus.CANCELLED, JobStatus.FAILED])
 def test_no_queued_shard_starts_once_its_job_has_ended(status):
     world, job = busy_triangle()
@@ -100,6 +101,7 @@ def cancel_without_a_quorum(world, job):
     world.run_for(20 * SECOND)
 
 
+@pytest.mark.long
 def test_an_idle_node_gets_no_shard_while_a_cancellation_waits_for_its_quorum():
     world, job = busy_triangle()
     cancel_without_a_quorum(world, job)
@@ -116,6 +118,7 @@ def test_the_simulator_notices_a_lease_for_a_job_that_is_ending(monkeypatch):
         cancel_without_a_quorum(*busy_triangle())
 
 
+@pytest.mark.long
 def test_a_job_is_still_ending_after_a_restart():
     world, job = busy_triangle()
     cancel_without_a_quorum(world, job)

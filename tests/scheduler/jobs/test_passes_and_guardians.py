@@ -154,6 +154,7 @@ def test_a_guardian_whose_clock_shifts_the_leaders_passes_starts_no_election(
     assert guardians(world, "s", job) == "ghs"
 
 
+@pytest.mark.long
 def test_a_leader_is_replaced_once_it_has_missed_two_passes(
     sent: list[tuple[Instant, str, str]],
 ) -> None:
@@ -190,6 +191,7 @@ def test_a_leader_that_a_failure_cuts_off_until_a_later_contact_is_replaced(
     assert is_completed(world, job)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("deadline_s", "takeovers"), [(300, 1), (10_000, 0)])
 def test_guardians_wait_for_their_leader_only_if_it_returns_before_the_deadline(
     sent: list[tuple[Instant, str, str]], deadline_s: int, takeovers: int
@@ -200,6 +202,7 @@ def test_guardians_wait_for_their_leader_only_if_it_returns_before_the_deadline(
     assert world.recorder.jobs[job].reports["taken-over"] == takeovers
 
 
+@pytest.mark.long
 def test_a_candidate_asks_a_voter_behind_a_gap_once(sent: list[tuple[Instant, str, str]]) -> None:
     world = mesh({"ab": ALWAYS, "bc": [(0, 40 * SECOND), (5 * MINUTE, HOUR)]})
     job = submit(world, "a", 50)

@@ -25,6 +25,7 @@ def submit(world: World, node: str, sink: str, **changes: object) -> JobId:
     return world.submit(node, JobSpec("name", "onnx", sink=world.host(sink).id, **options))  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 def test_a_job_ends_at_its_sink_though_the_daemon_that_accepted_it_is_lost_for_good() -> None:
     world = ring()
     job = submit(world, "a", "d")
@@ -37,6 +38,7 @@ def test_a_job_ends_at_its_sink_though_the_daemon_that_accepted_it_is_lost_for_g
     assert world.recorder.jobs[job].reports["taken-over"] == 1
 
 
+@pytest.mark.long
 def test_a_job_outlives_its_daemon_from_the_instant_of_acceptance() -> None:
     world = ring(delay_ns=200 * MILLISECOND)
     job = submit(world, "a", "d")
@@ -115,6 +117,7 @@ def test_a_restarted_sink_receives_its_results() -> None:
     assert world.name_of(view.sink) == "a" and view.row.sinks == ()
 
 
+@pytest.mark.long
 def test_lost_guardians_are_replaced() -> None:
     world = ring()
     job = submit(world, "a", "a", estimate_s=200.0)
@@ -125,6 +128,7 @@ def test_lost_guardians_are_replaced() -> None:
     assert others[0] not in guardians(world, job) and len(guardians(world, job)) == 3
 
 
+@pytest.mark.long
 def test_a_job_whose_guardians_are_mostly_lost_ends_as_unknown() -> None:
     world = ring()
     job = submit(world, "a", "a", estimate_s=100.0, deadline_s=60.0)
@@ -137,6 +141,7 @@ def test_a_job_whose_guardians_are_mostly_lost_ends_as_unknown() -> None:
     assert status(world, job) is JobStatus.UNKNOWN
 
 
+@pytest.mark.long
 def test_a_fast_clock_leaves_real_time_to_commit_a_late_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -163,6 +168,7 @@ def test_in_a_small_mesh_a_daemon_accepts_alone(names: tuple[str, ...]) -> None:
     assert not world.node("a").scheduler.replicator.is_replicated(job)
 
 
+@pytest.mark.long
 def test_a_job_accepted_by_a_lone_node_is_replicated_once_others_join() -> None:
     world = ring(("a",))
     job = submit(world, "a", "a", estimate_s=200.0)

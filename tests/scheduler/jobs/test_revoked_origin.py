@@ -11,6 +11,8 @@ from sim.drivers.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of, submit
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(("guardians", "witnesses"), [(3, "bc"), (1, "")])
 def test_a_job_of_a_revoked_node_is_cancelled_and_its_shard_stops(guardians, witnesses):

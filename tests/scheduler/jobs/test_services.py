@@ -31,6 +31,8 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
 from sim.faults.announcements import announce_outage
 from sim.world import World, WorldOptions
 
+pytestmark = pytest.mark.long
+
 RING = "D:550:90:12/1/0"
 """The constellation code of twelve satellites in one polar orbit at 550 km."""
 
@@ -69,7 +71,6 @@ def service_view(world: World) -> Service:
     return view
 
 
-@pytest.mark.long
 def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
     world = service_world(every_ns=30 * SECOND)
     times = coverage_of(ring(), LONDON)
@@ -84,7 +85,6 @@ def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
     assert not view.code
 
 
-@pytest.mark.long
 def test_the_next_satellite_resumes_from_the_last_state_when_one_is_lost() -> None:
     world = service_world()
     world.run_for(3 * MINUTE)
@@ -98,7 +98,6 @@ def test_the_next_satellite_resumes_from_the_last_state_when_one_is_lost() -> No
     assert service_view(world).tenures[1].why not in ("left", "begun")
 
 
-@pytest.mark.long
 def test_a_service_outlives_a_restart_of_its_daemon() -> None:
     world = service_world()
     world.run_for(3 * MINUTE + 500 * MILLISECOND)
@@ -134,7 +133,6 @@ def test_a_stopped_service_leaves_its_last_state_and_nothing_else() -> None:
     assert [view.job for view in world.node("London").scheduler.coordinator.view()] == [row.maker]
 
 
-@pytest.mark.long
 def test_a_service_without_a_region_stays_where_it_is() -> None:
     world = service_world(region=None)
     world.run_for(3 * MINUTE)

@@ -14,11 +14,12 @@ from sim.scenario.actions import Kill, Submit
 from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology
 
+pytestmark = pytest.mark.long
+
 SHARDS = 600
 """Number of tiny shards in the test job, enough for many batches."""
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize(("victim", "at"), [("b", "5.41s"), ("b", "5.43s"), ("a", "5.9s")])
 def test_a_batch_that_is_half_done_gives_each_shard_one_result(victim: str, at: str) -> None:

@@ -43,12 +43,14 @@ def requested_blobs(monkeypatch: pytest.MonkeyPatch) -> list[Cid]:
     return cids
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sink", ["a", "d"])
 def test_small_inputs_and_outputs_are_not_requested(requested_blobs: list[Cid], sink: str) -> None:
     run(ring(), b"one", b"two", b"three", sink=sink)
     assert requested_blobs == []
 
 
+@pytest.mark.long
 def test_large_inputs_are_requested(requested_blobs: list[Cid]) -> None:
     large = bytes(PUSHED_BYTES_MAX + 1)
     run(ring(), large)

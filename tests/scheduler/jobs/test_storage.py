@@ -195,6 +195,7 @@ def test_a_result_that_is_gone_at_the_start_is_fetched_from_the_node_that_made_i
     assert world.node("a").blobs.pins.counts.get(output) == 1
 
 
+@pytest.mark.long
 def test_a_checkpoint_that_is_gone_at_the_start_is_fetched_from_a_guardian() -> None:
     world = ring("abc")
     limits = Limits(wall_s=10_000.0, checkpoint_s=30.0)
@@ -231,6 +232,7 @@ def test_a_retry_makes_a_damaged_result_of_a_completed_job_again(restarts: bool)
 # --- full stores ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_shard_waits_for_a_full_worker() -> None:
     world = ring("ab")
     world.host("b").blobs.full = True
@@ -243,6 +245,7 @@ def test_a_shard_waits_for_a_full_worker() -> None:
     assert_completed_at_no_cost(world, job)
 
 
+@pytest.mark.long
 def test_a_result_waits_on_its_holder_for_a_full_sink() -> None:
     world = ring("abc")
     world.host("c").blobs.full = True
@@ -262,6 +265,7 @@ def traces_of(world: World, job: JobId) -> list[str]:
     return [key for host in world.hosts.values() for key in host.rows if job in key]
 
 
+@pytest.mark.long
 def test_a_removal_frees_the_guardians_and_the_sink() -> None:
     world = ring()
     job = submit(world, "b", "d")

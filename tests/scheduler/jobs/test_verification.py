@@ -188,6 +188,7 @@ def test_spot_checks_draw_their_share() -> None:
     assert rule_of("spot:0.25") == DUPLICATE and rule_of("none") == SINGLE
 
 
+@pytest.mark.long
 @given(st.lists(st.sampled_from([OUT, OTHER, cid_of(b"3")]), max_size=7))
 def test_majority_output_is_the_only_majority(outputs: list[Cid]) -> None:
     best = majority_output(
@@ -228,6 +229,7 @@ def test_few_nodes_reach_the_right_answer_despite_frequent_upsets(voters: Voters
     assert tally(voters, 10)["right"] == 10
 
 
+@pytest.mark.long
 def test_no_result_counts_between_one_honest_and_one_faulty_node() -> None:
     counts = tally(Voters("dup", 2, 1, 0.0), 3)
     assert (counts["none"], counts["shards"], counts["runs"]) == (3, 0, 3 * 4 * 4)

@@ -116,6 +116,7 @@ def test_over_a_region_for_the_whole_run(plan: ContactPlan) -> None:
     assert len(seen) > 1  # satellites enter and leave
 
 
+@pytest.mark.long
 def test_in_sunlight_for_the_whole_run(plan: ContactPlan) -> None:
     assert plan.trajectory is not None
     lit = np.full(66, True)

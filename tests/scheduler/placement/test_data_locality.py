@@ -104,6 +104,7 @@ def test_an_intermediate_output_is_not_made_on_a_satellite_that_is_about_to_set(
     assert placed(world, spec, dependencies=dependencies) == [("ground", 70), ("ground", 140)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("takes", [[(0, 1)], [(0,), (1,)]])
 def test_later_stages_follow_the_data_into_orbit(takes: list[tuple[int, ...]]) -> None:
     world = mesh(ground=4, a=1, b=1)
@@ -162,6 +163,7 @@ def test_guardians_are_not_replaced_while_the_uplink_brings_their_copy() -> None
     assert sum(cid in world.node(name).blobs.pins for name in "abcd") == 2
 
 
+@pytest.mark.long
 def test_more_pipelines_than_slots_leave_no_slot_idle() -> None:
     world = mesh(ground=0, a=1, b=1)
     first = [ShardSpec(command=(str(number),)) for number in range(6)]

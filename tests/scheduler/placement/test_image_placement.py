@@ -73,6 +73,7 @@ def has(world: World, name: str, layer: bytes) -> bool:
     return world.host(name).blobs.size(cid_of(layer)) is not None
 
 
+@pytest.mark.long
 def test_each_node_that_matches_fetches_only_the_layers_of_its_own_platform() -> None:
     world = mesh(amd=AMD, arm=ARM, riscv="linux/riscv64")
     job = submit(world, stored(world, {AMD: [b"amd"], ARM: [b"arm"]}), 6, estimate_s=5)
@@ -81,6 +82,7 @@ def test_each_node_that_matches_fetches_only_the_layers_of_its_own_platform() ->
     assert (held["amd"], held["arm"], held["riscv"]) == ([True, False], [False, True], [False] * 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("warm", ["a", "b"])
 def test_a_new_top_layer_goes_to_the_node_that_has_the_others(warm: str) -> None:
     world = mesh(a=AMD, b=AMD)
@@ -92,6 +94,7 @@ def test_a_new_top_layer_goes_to_the_node_that_has_the_others(warm: str) -> None
     assert [name for name in "ab" if has(world, name, BASE)] == [warm]
 
 
+@pytest.mark.long
 def test_a_node_without_the_layers_joins_in_if_the_work_outlasts_their_transfer() -> None:
     world = mesh(a=AMD, b=AMD)
     nodes_of(world, submit(world, stored(world, {AMD: [BASE]}), on="a"))
@@ -106,6 +109,7 @@ def test_the_layers_of_another_platform_do_not_count() -> None:
         assert nodes_of(world, submit(world, image)) == [name]
 
 
+@pytest.mark.long
 def test_each_stage_runs_where_its_own_image_fits() -> None:
     world = mesh(amd=AMD, arm=ARM)
     second = StageSpec("second", "command", image=stored(world, {ARM: [b"arm"]}))
@@ -116,6 +120,7 @@ def test_each_stage_runs_where_its_own_image_fits() -> None:
     assert [node for _, node in steps(world, job, "offered")] == ["amd", "arm"]
 
 
+@pytest.mark.long
 def test_a_later_pass_wins_if_the_layers_would_not_fit_into_the_earlier_one() -> None:
     passes = [(0, 1, 0, 40), (0, 2, 100, 110), (0, 1, 200, 210), (0, 2, 700, 760)]
     world = mesh(passes, warm=AMD, cold=AMD)
@@ -125,6 +130,7 @@ def test_a_later_pass_wins_if_the_layers_would_not_fit_into_the_earlier_one() ->
     assert world.now < 210 * SECOND
 
 
+@pytest.mark.long
 def test_a_restarted_node_does_not_fetch_its_layers_again() -> None:
     world = mesh(a=AMD)
     nodes_of(world, submit(world, stored(world, {AMD: [BASE]})))

@@ -81,6 +81,7 @@ def test_each_node_has_its_own_instance_which_starts_empty_after_a_restart():
     assert holders(world) == "b"
 
 
+@pytest.mark.long
 def test_an_explanation_does_not_call_the_rule():
     world = line_of_four(IN_TURN)
     assert holders(world, shards=2) == "bc"
@@ -96,6 +97,7 @@ def test_the_generator_depends_on_the_seed_and_on_the_node():
     assert [each == first for each in others] == [True, False, False]
 
 
+@pytest.mark.long
 def test_the_rule_hears_once_of_each_choice(capsys):
     world = line_of_four(LISTENING)
     submit(world, shards=3, estimate_s=2.0)
@@ -112,11 +114,13 @@ def test_the_rule_hears_once_of_each_choice(capsys):
     assert 2 * SECOND < int(heard[0][4]) < 2.1 * SECOND
 
 
+@pytest.mark.long
 def test_the_rule_hears_of_a_missed_deadline(capsys):
     holders(line_of_four(LISTENING), estimate_s=9.0, deadline_s=3.0)
     assert capsys.readouterr().err.split()[:-1] == ["0", "b", "deadline", "0"]
 
 
+@pytest.mark.long
 def test_an_error_in_on_result_ends_the_job_and_not_the_node():
     world = line_of_four(IN_TURN + "    def on_result(self, result):\n        1 / 0\n")
     holders(world)
@@ -124,6 +128,7 @@ def test_an_error_in_on_result_ends_the_job_and_not_the_node():
     assert world.recorder.failures[0].startswith("mine.py:10: ZeroDivisionError")
 
 
+@pytest.mark.long
 def test_the_deadline_and_the_priority_do_not_change_how_a_shard_unpacks(capsys):
     source = """
 def Rule(view, shard):

@@ -23,6 +23,7 @@ def holders(world, job):
     return [world.name_of(shard.row.holder) for shard in job.shards]
 
 
+@pytest.mark.long
 def test_the_choice_of_the_rule_is_final_although_other_nodes_are_idle():
     world, job = run_job(FARTHEST, shards=4)
     assert (job.row.status.value, holders(world, job)) == ("completed", ["d"] * 4)

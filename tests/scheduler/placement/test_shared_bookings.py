@@ -58,6 +58,7 @@ def spec_of(world: World, station: str, run_s: float) -> JobSpec:
     )
 
 
+@pytest.mark.long
 def test_two_coordinators_do_not_both_count_on_the_same_pass() -> None:
     """Each pass of 60 s has room for one shard of 40 s."""
     world = two_stations()

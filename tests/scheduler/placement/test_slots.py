@@ -24,6 +24,7 @@ def schedule_with(slots: int, works: list[int]) -> SlotSchedule[int]:
     return schedule
 
 
+@pytest.mark.long
 @given(st.integers(1, 4), st.lists(st.integers(1, 50), max_size=9))
 def test_slots_are_free_when_predicted_if_estimates_are_exact(slots: int, works: list[int]) -> None:
     predicted = schedule_with(slots, works).free_ns(T0)

@@ -33,6 +33,7 @@ AI1 = SPACECRAFT["ai1"]
 """The built-in model of the SpaceX AI1 satellite."""
 
 
+@pytest.mark.long
 @given(
     craft=crafts,
     charge=st.floats(0, 1),

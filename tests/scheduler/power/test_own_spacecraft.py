@@ -73,6 +73,7 @@ def test_the_manual_lists_every_key():
     assert set(cells.split("`")[1::2]) == set(SpacecraftTable.__struct_fields__)
 
 
+@pytest.mark.long
 @given(structure_k=st.floats(260, 350), rise_k=st.floats(0, 75), work_w=st.floats(0, 25))
 def test_no_moment_of_a_step_is_hotter_than_its_forecast(structure_k, rise_k, work_w):
     state = PowerState(0, 0.0, structure_k + rise_k, rise_k)

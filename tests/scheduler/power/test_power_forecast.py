@@ -54,6 +54,7 @@ def test_a_battery_that_never_gets_ample_is_forecast_to_the_end() -> None:
     assert [(step.at, step.charge) for step in steps] == [(0, 11), (3 * HOUR, 11)]
 
 
+@pytest.mark.long
 def test_a_forecast_ends_early_if_it_has_too_many_steps() -> None:
     steps = supply(SPACECRAFT["cubesat"], 1.0, 500.0).forecast(0, 9 * HOUR)
     assert steps is not None and len(steps) == POWER_STEPS_MAX

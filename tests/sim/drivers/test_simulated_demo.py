@@ -9,9 +9,10 @@ import pytest
 from meshd.cli.demo import broken_promises
 from tests.sim.drivers.demo_runs import run_once
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.extended
-@pytest.mark.long
 def test_the_demo_keeps_its_promises_in_simulated_time(tmp_path: Path) -> None:
     run = run_once(1, tmp_path / "one")
     facts = run.facts

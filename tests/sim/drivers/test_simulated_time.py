@@ -162,6 +162,7 @@ def test_a_dead_node_is_gone_a_light_time_later_and_comes_back_on_its_disk() -> 
     with_mesh(a_line(), body)
 
 
+@pytest.mark.long
 def test_a_partition_is_noticed_as_silence_and_heals() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -179,6 +180,7 @@ def test_a_partition_is_noticed_as_silence_and_heals() -> None:
     with_mesh(a_line(duration="60s"), body)
 
 
+@pytest.mark.long
 def test_who_is_asleep_starts_when_told() -> None:
     scenario = a_line(
         cables=(),
@@ -214,6 +216,7 @@ def test_lossy_links_lose_nothing_but_time() -> None:
     with_mesh(a_line(link=LinkRules(loss=0.1), duration="60s"), body)
 
 
+@pytest.mark.long
 def test_the_control_api_answers_in_simulated_time() -> None:
     """Requests over the daemon's real Unix socket are handled before simulated time advances."""
 
@@ -283,6 +286,7 @@ def test_nothing_passes_a_cut_until_it_is_mended() -> None:
     with_mesh(a_line(duration="60s"), body)
 
 
+@pytest.mark.long
 def test_a_paused_daemon_takes_all_that_came_when_it_goes_on() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -299,6 +303,7 @@ def test_a_paused_daemon_takes_all_that_came_when_it_goes_on() -> None:
     with_mesh(a_line(), body)
 
 
+@pytest.mark.long
 def test_a_skewed_daemon_is_told_another_time_that_never_goes_back() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)

@@ -63,6 +63,7 @@ def test_a_broken_promise_fails_a_run():
         assert StoredScenario.from_file(WIPED_SENDER).run().violated == KEPT
 
 
+@pytest.mark.long
 def test_clients_do_not_change_the_trace(monkeypatch):
     stored = StoredScenario.from_file(SCENARIOS / "results-mixed-on-restart.toml")
     observed = stored.run()

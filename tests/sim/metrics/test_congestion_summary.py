@@ -24,6 +24,7 @@ contacts = [
 """A path from a to b whose second link has 10 Mb/s in that direction only."""
 
 
+@pytest.mark.long
 def test_the_summary_names_the_cause_and_the_direction_that_was_full():
     """The second link is offered twice its rate from 5 s until the run ends at 8 s."""
     result, outcome = run(RELAYED + flow(120, 40, lifetime="1s"))

@@ -44,6 +44,7 @@ def test_a_failed_job_meets_no_bound():
     assert dict(result_rows(result, outcome))["job time"].endswith("worst never")
 
 
+@pytest.mark.long
 def test_failures_that_a_clause_covers_are_left_out_of_bounds_but_not_of_metrics():
     expect = "job_s_worst_max = 2\njobs_failed_max = 1"
     result, _ = run(with_jobs(QUICK, FAILING, expect=expect))
@@ -60,6 +61,7 @@ def test_a_cancelled_job_counts_as_unfinished_at_the_age_of_its_cancellation():
     assert result.metrics["job_s_worst"] == pytest.approx(7, abs=0.1)
 
 
+@pytest.mark.long
 def test_the_summary_keeps_the_true_count_of_a_metric_that_a_script_has_replaced():
     script = "async def experiment(mesh):\n    mesh.measure('jobs_completed', 99)\n"
     result, outcome = run(with_jobs(QUICK, expect="jobs_completed = 99"), script=script)

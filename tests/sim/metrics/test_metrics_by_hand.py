@@ -315,6 +315,7 @@ def test_whole_daemons_give_the_same_values(name):
     assert {metric: result.metrics[metric] for metric in expected} == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "script", ["", "def experiment(world):\n    world.run_for(15 * 10**9)\n"], ids=["file", "world"]
 )

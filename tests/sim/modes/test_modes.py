@@ -122,6 +122,7 @@ def test_a_mode_that_cannot_run_a_scenario_is_refused() -> None:
         mode_of(scenario_with({**LINE, "mode": "packets"}), Path(), "real")
 
 
+@pytest.mark.long
 def test_invariants_can_be_left_out_and_the_trace_is_the_same() -> None:
     scenario = scenario_with({**LINE, "invariants": False})
     assert build_world(scenario, build_topology(scenario, Path()), 1).checker is None
@@ -141,6 +142,7 @@ def test_a_large_mesh_has_the_roster_unless_it_is_asked_how_it_learns() -> None:
     assert roster_of(scenario_with({**LINE, "node": {"roster": "none"}}), large) == "none"
 
 
+@pytest.mark.long
 def test_a_lost_frame_costs_round_trips_of_its_link_unless_it_is_dropped() -> None:
     resent = run_in("full", {**LINE, "link": {"loss": 0.1}})
     late_ms = [(packet.excess_ns or 0) / MILLISECOND for packet in resent.packets]

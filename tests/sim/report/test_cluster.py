@@ -204,6 +204,7 @@ def test_a_folder_that_cannot_be_made_is_told_before_any_run() -> None:
     assert not Path("began").exists()
 
 
+@pytest.mark.long
 def test_a_run_goes_into_a_folder_that_cannot_be_renamed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sim.report.run_report.report_of", lambda run: "page")
     Path("here").mkdir()
@@ -236,6 +237,7 @@ def test_a_misspelt_name_is_told_before_the_run(line: str, says: str) -> None:
     assert not Path("began").exists()
 
 
+@pytest.mark.long
 def test_the_run_of_a_script_that_fails_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sim.report.run_report.report_of", lambda run: "page")
     with_script("await mesh.run_for(3); mesh.names.indx('a')")

@@ -155,6 +155,7 @@ def run() -> Path:
     return Path("run")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_files", [True, False])
 def test_each_job_letter_and_request_has_a_row(run: Path, has_files: bool):
     for name in () if has_files else ("job_times", "letters", "requests"):
@@ -215,6 +216,7 @@ def test_the_jobs_of_an_earlier_releases_run_are_a_table_and_a_curve(release: st
     assert share_within(painted(loaded.cdf("job_s")), inf) == 1
 
 
+@pytest.mark.long
 def test_a_warm_up_is_not_ignored_for_a_metric(run: Path):
     words = ("figure", str(run), "--metric", "job_s_p50", "--after", "5", "--out", "a.png")
     assert "--after has no effect" in meshsim(*words)

@@ -27,6 +27,7 @@ mesh.plot("Wind", "limit", [(0, 20), (10, 20)], "bound")
 """A script with two panels, a period and an instant."""
 
 
+@pytest.mark.long
 def test_a_scripts_curves_and_marks_are_saved_with_the_outcome(tmp_path: Path) -> None:
     outcome = msgpack.decode(
         msgpack.encode(outcome_of(write_script(tmp_path, SCRIPT))), type=Outcome
@@ -63,6 +64,7 @@ def test_the_overview_stands_once_in_the_report_above_the_other_figures(
     assert text.count("Overview") == 1 and text.index("roofs") < text.index("All metrics")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("call", "message"),
     [

@@ -26,6 +26,8 @@ from sim.report import run_report
 from sim.report.run_folder import SavedRun, read_run
 from sim.report.trace_file import TRACE_FILE, read_trace
 
+pytestmark = pytest.mark.long
+
 HERE = Path(__file__).resolve()
 """The path of this file."""
 
@@ -102,7 +104,6 @@ def teme_of_satellite(satellite: Satrec, at: Instant) -> tuple[float, float, flo
     return tuple(position)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_predictions_are_straight_light_between_sgp4_positions(real: SavedRun):
     flying = satellites()
@@ -149,7 +150,6 @@ def transmission_ns(outcome: Outcome, hops: dict[tuple[str, str], int], grounds:
 
 
 @pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.extended)])
-@pytest.mark.long
 def test_what_is_beyond_a_prediction_is_told_in_its_parts(
     which: str, request: pytest.FixtureRequest
 ):
@@ -167,7 +167,6 @@ def on_an_open_path(packet: PacketOutcome) -> bool:
     return packet.path == packet.predicted_path and (packet.excess_ns or 0) < 50 * MICROSECOND
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.extended)])
 def test_packets_arrive_when_predicted_plus_their_transmission(
     which: str, request: pytest.FixtureRequest

@@ -292,6 +292,7 @@ def test_links_follow_the_contacts(gap: SavedRun):
     assert "Samples are 1 s apart" in plot.caption
 
 
+@pytest.mark.long
 def test_heat_maps_show_what_each_node_holds(gap: SavedRun, load: SavedRun):
     def cells(run: SavedRun, name: str, seconds: list[int]) -> Any:
         mesh = draw(run.outcome, name)[1].collections[0]
@@ -354,6 +355,7 @@ def test_the_overview_has_a_bar_for_each_job_however_it_ended(load: SavedRun):
     assert np.array(found) == near([[(0, 5, 15)], [(1, 16, 40)], [(2, 18, 20)]])
 
 
+@pytest.mark.long
 def test_of_too_many_jobs_the_late_ones_are_shown_too():
     steps = (JobEvent(0, "offered", 0, "a"),)
     quick = JobOutcome("j", "", "a", 0, "completed", ended_at=SECOND, steps=steps)
@@ -424,6 +426,7 @@ def test_a_flow_shows_its_losses_and_its_new_path_and_hidden_flows_are_counted()
     assert "busiest 6 of 7 flows" in plot.note and "left out: 1 here" in plot.note
 
 
+@pytest.mark.long
 def test_a_saved_figure_carries_its_note(load: SavedRun, tmp_path: Path):
     path = save_plot(draw(load.outcome, "job-times")[0], tmp_path / "times.svg")
     assert "Of 3 jobs, 1 failed and 1 did not finish." in path.read_text(encoding="utf-8")
