@@ -26,7 +26,6 @@ from sim.scenario.modelled_files import ModelledFiles
 from sim.scenario.wfformat import DataFile, Task, Workflow, inputs_of, parse_workflow, read_workflow
 from sim.scenario.workflow_job import declared, workflow_job
 from tests import outside_data
-from tests.bench.workflows import RECORDED
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
 from tests.sim.sample_workloads import THIN
 from tests.sim.script_bodies import run
@@ -85,7 +84,7 @@ CHAIN = text_of(
     ],
 )
 def test_recorded_workflows_have_the_figures_of_their_description(name: str, figures: Any):
-    file = f"{RECORDED}/{name}.json.gz"
+    file = f"data/workflows/{name}.json.gz"
     if reason := outside_data.reason_to_skip(file):
         pytest.skip(reason)
     workflow = read_workflow(outside_data.path(file))
