@@ -151,6 +151,7 @@ def test_neither_client_nor_worker_reads_weights_outside_the_folder(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_an_accelerator_is_a_condition_and_any_falls_back(pair: Line, tmp_path: Path) -> None:
     classifier(tmp_path)
 

@@ -66,6 +66,7 @@ def test_answers_about_a_job_a_letter_and_a_probe_fit_their_schemas(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_answers_of_a_daemon_with_a_sky_fit_their_schemas(tmp_path: Path) -> None:
     sky = ("--constellation", "iridium", "--stations", "London", "--city", "London")
     assert meshd("up", "-d", *sky, home=tmp_path).code == 0

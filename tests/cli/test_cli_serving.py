@@ -50,6 +50,7 @@ def check_a_failed_stream_keeps_its_outputs(home: Path, out: Path) -> None:
     assert [int(row["label"]) for row in rows] == LABELS[:3]
 
 
+@pytest.mark.extended
 def test_a_model_is_served_asked_in_every_way_and_stopped(mesh: Homes, tmp_path: Path) -> None:
     alice = mesh["alice"]
     frames = tmp_path / "frames.npy"

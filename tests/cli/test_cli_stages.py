@@ -251,6 +251,7 @@ def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path
         until(partial(is_idle, name), 40.0)
 
 
+@pytest.mark.extended
 def test_magikas_model_labels_a_folder_on_the_mesh_as_the_package_does(mesh: Homes) -> None:
     folder = Path(meshd_package.__file__).parent / "examples"
     paths = files_below(folder)

@@ -127,6 +127,7 @@ def test_without_a_step_a_table_lists_exact_changes() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("suffix", ["png", "svg", "pdf"])
 def test_a_figure_is_drawn(tmp_path: Path, suffix: str) -> None:
     figure = tmp_path / f"rtt.{suffix}"

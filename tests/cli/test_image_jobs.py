@@ -116,6 +116,7 @@ def test_a_standing_job_runs_in_an_image_on_board(alice: Path, mesh: Homes) -> N
     Mesh(mesh["carol"]).unpublish("names/1")
 
 
+@pytest.mark.extended
 def test_only_a_new_top_layer_crosses_the_link(alice: Path, mesh: Homes) -> None:
     def received() -> int:
         return sum(link["received_bytes"] for link in Client(mesh["carol"]).get("/v1/peers"))

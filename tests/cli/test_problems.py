@@ -53,6 +53,7 @@ def has_stored(home: Path, code: bytes) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_station_shows_a_satellites_problems_until_they_end(
     homes: tuple[Path, Path], tmp_path: Path
 ) -> None:

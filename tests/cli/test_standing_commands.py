@@ -208,6 +208,7 @@ def test_a_key_for_a_particular_input_is_refused_by_name(mesh: Homes, key: str) 
         client.post("/v1/standing", name="bad", pattern="*", nodes=["carol"], spec=spec)
 
 
+@pytest.mark.extended
 def test_a_node_that_is_gone_or_revoked_is_not_counted_as_running(tmp_path: Path) -> None:
     operator, ground, sat = (tmp_path / name for name in ("operator", "ground", "sat"))
     assert meshd("operator", "init", str(operator)).code == 0

@@ -82,6 +82,7 @@ async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
     assert a.node.letters.mailbox.ports() == {"inbox": 60}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("code", ["disk-full", "store-locked"])
 async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     code: str, group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
@@ -113,6 +114,7 @@ async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     ]
 
 
+@pytest.mark.extended
 async def test_a_sender_hears_of_a_full_port(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,6 +92,7 @@ async def test_a_slow_route_query_times_out(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_an_accepted_job_survives_a_restart_of_its_daemon(group: DaemonGroup) -> None:
     """Shards sleep on another daemon while the coordinator of the job is killed and restarted."""
     a = await group.up("a", Config(name="a", slots=0))

@@ -143,6 +143,7 @@ def plan_of(daemon: Daemon) -> PlanSummary:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_loaded_elements_survive_a_restart(fast_group: DaemonGroup) -> None:
     file = fast_group.folder / "sky.json"
     file.write_text(omm(tuple(SETS)))

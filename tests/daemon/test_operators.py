@@ -235,6 +235,7 @@ async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGr
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup) -> None:
     a = await group.up("a")
     b = await group.up("b")
@@ -255,6 +256,7 @@ async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_seed_is_reached_at_any_of_its_addresses(group: DaemonGroup) -> None:
     seed = await group.up("seed")
     other = await group.up("other")

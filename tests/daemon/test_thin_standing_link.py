@@ -16,6 +16,7 @@ from tests.daemon.conftest import until
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 async def test_a_packet_that_outlasts_the_usual_silence_arrives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

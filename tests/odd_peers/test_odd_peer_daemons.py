@@ -78,6 +78,7 @@ async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path)
         assert (await group.up("b")).node.set_aside == ()
 
 
+@pytest.mark.extended
 def test_no_elements_that_a_node_accepts_end_its_planner() -> None:
     sample, trust = samples(1)[Orbit], Trust(NodeId("me"), TrustPolicy(), lambda *_: True)
     first = replace(elements_of(sample.message.body), epoch=sample.at - HOUR)

@@ -29,6 +29,7 @@ def test_every_offered_name_works_with_its_arguments(version: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_offered_name_is_a_plain_import() -> None:
     owners = {parse_line(line)[0] for lines in FROZEN.values() for line in lines}
     pairs = (owner.split(":") for owner in sorted(owners) if ":" in owner)

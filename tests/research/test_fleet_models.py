@@ -425,6 +425,7 @@ def test_each_published_count_of_bright_satellites_is_reproduced(number: int):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_report_counts_the_published_98000_for_all_filed_rows():
     """The whole path from shells, a place and a date, which the rows above do not take."""
     preset = StudiedFleet.from_name("spacex-odc")

@@ -226,6 +226,7 @@ def test_a_battery_that_cannot_supply_the_bus_is_named(kwh: int, is_short: bool)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_page_is_self_contained_and_shows_names_as_text(meshsim: Callable[..., Any]):
     place = "<i>$home$=30,31"
     report = meshsim("fleet", "suncatcher", "--only", ",".join(MODELS), "--place", place)
@@ -246,6 +247,7 @@ def test_the_page_is_self_contained_and_shows_names_as_text(meshsim: Callable[..
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("code", "text"),
     [

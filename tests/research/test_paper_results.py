@@ -45,6 +45,7 @@ def painted(figure: PaperFigure) -> Any:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_sweep_is_frames_and_figures(meshsim: Callable[..., Any]) -> None:
     Path("two.toml").write_text(SCENARIO)
     lights = "cables[0].light=5ms,9ms"
@@ -128,6 +129,7 @@ def test_every_figure_of_the_paper_is_drawn_or_named() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_field_has_meshd_and_names_who_is_missing_or_fails(meshsim: Callable[..., Any]) -> None:
     for name, script in (("absent", "exit 3"), ("broken", "echo boom >&2; exit 1")):
         Path(name).write_text(f"#!/bin/sh\n{script}\n")

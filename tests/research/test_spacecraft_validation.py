@@ -110,6 +110,7 @@ def test_an_ambiguous_table_is_refused_with_its_cause(tmp_path, header, row, cau
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @outside_data.needs("data/bupt1/*.csv")
 def test_the_manual_reports_the_errors_on_a_satellite_in_orbit(meshsim):
     options = ("--columns", "TIME,I_Atlas200DK-B:mA,TEMP", "--volts", "12.1", "--fit", "b.toml")

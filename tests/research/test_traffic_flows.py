@@ -167,6 +167,7 @@ def test_the_optimum_over_all_links_refuses_a_large_sky(kuiper: Study) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_packets_through_nodes_get_what_the_flows_say(iridium: Study) -> None:
     demand = demand_of([("London", city, 8e9) for city in CITIES[1:3]] + [("Lima", "Lagos", 3e9)])
     shares = share_at(iridium, TrafficModel(lambda at: demand), iridium.start)

@@ -104,6 +104,7 @@ def check_schedule(study: Study, findings: Findings) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40))]
 )
@@ -157,6 +158,7 @@ def test_greedy_schedules_reach_95_percent_of_the_optimum(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("ends", [CITIES, ("@5", "@150"), ("@5", "Tokyo")])
 def test_schedules_on_a_lattice_use_only_its_links(ends: tuple[str, str]) -> None:
     names = open_transfer(LATTICE, CITIES).sky.names
@@ -168,6 +170,7 @@ def test_schedules_on_a_lattice_use_only_its_links(ends: tuple[str, str]) -> Non
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_extrapolation_is_marked_and_close_to_the_whole_schedule() -> None:
     study = open_transfer(OfflineSource("iridium"), CITIES)
     whole = plan_transfer(study, 100 * TB).summary

@@ -120,6 +120,7 @@ def plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=600)
 @given(plans_and_overlays(), st.integers(0, 20), st.sampled_from([0, 0, 1, 5]))
 def test_against_brute_force(
@@ -139,6 +140,7 @@ def test_against_brute_force(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=200)
 @given(plans_and_overlays(), st.sampled_from([0, 1, 5]))
 def test_a_later_departure_arrives_no_earlier_whatever_the_size(

@@ -79,6 +79,7 @@ NAMES = ("hypatia:kuiper_630", "hypatia:starlink_550", "hypatia:telesat_1015")
 """The presets that reproduce Hypatia's three constellations."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", NAMES)
 def test_most_pairs_stay_under_twice_the_geodesic(name: str) -> None:
     # Kassing et al., IMC 2020: more than 80% of the pairs, for each of the three.

@@ -199,6 +199,7 @@ print(sum(len(each.signatures) for each in all_kernels().values()), "compiled")
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_first_command_compiles_nothing_and_leaves_one_compiler_that_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -196,6 +196,7 @@ link = {routing = "ring.py:onward"}
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("driver", ["heap", "full", pytest.param("real", marks=pytest.mark.long)])
 def test_every_driver_routes_by_the_rule(folder: Path, driver: str) -> None:
     (folder / "ring.py").write_text("def onward(view, here, to): return (here + 1) % 4")

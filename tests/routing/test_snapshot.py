@@ -174,6 +174,7 @@ def test_plan_links_of_one_site_and_of_all() -> None:
 
 @outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
+@pytest.mark.extended
 def test_london_to_sydney_over_the_real_catalogue() -> None:
     catalog = parse_catalog(outside_data.path(outside_data.STARLINK).read_text())
     sky = sky_from_catalog(catalog, CITIES)

@@ -101,6 +101,7 @@ def moving(a: int, b: int, at: int) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=400)
 @given(plans_and_overlays(), st.integers(0, 20))
 def test_next_hops_reach_every_target_at_the_predicted_instant(

@@ -75,6 +75,7 @@ def plans(draw: st.DrawFn) -> ContactPlan:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=400)
 @given(plans(), st.sampled_from([0, 7]))
 def test_trees_against_a_plain_search(plan: ContactPlan, at: int) -> None:

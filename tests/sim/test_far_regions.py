@@ -115,6 +115,7 @@ def test_a_far_shard_survives(isl: str, fault: str) -> None:
         holder_when(world, job, "DELIVERED", seconds=120)
 
 
+@pytest.mark.extended
 @both_geometries
 def test_a_shard_waits_until_a_far_satellite_enters_its_region(isl: str) -> None:
     world = mesh(isl)

@@ -80,6 +80,7 @@ def test_an_unsplit_job_replaces_a_far_sink_only_if_it_stays_silent(
     assert world.job(job).sink == (sink if returns else world.host(names[0]).id)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("site", "shards"), [(7, 2), (1, 24)], ids=["far", "passing"])
 def test_shards_run_only_over_their_region(site: int, shards: int) -> None:
     world, names = mesh(ONE_RING)

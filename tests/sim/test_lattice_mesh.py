@@ -139,6 +139,7 @@ def test_a_far_node_is_forgotten_but_can_still_be_addressed_after_a_restart() ->
     assert world.node(names[0]).router.directory.site(far.id) == 5
 
 
+@pytest.mark.extended
 def test_a_node_looks_up_a_planned_peer_that_gossip_cannot_introduce() -> None:
     names = lattice_and_plan(SHELL)[1].names[:14]  # one ring
     spec, plan = lattice_and_plan(SHELL)

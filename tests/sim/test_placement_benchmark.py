@@ -23,6 +23,7 @@ SMALL = PlacementWorkload("small", load=0.1, work_s=1.0)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_meshd_comes_near_the_oracle_and_is_deterministic() -> None:
     best, ours, again = (
         PlacementRun(SMALL, 3, policy).run() for policy in (Oracle, MeshdPolicy, MeshdPolicy)
@@ -90,6 +91,7 @@ class AtHome(BeaconPolicy):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_shard_returned_repeatedly_in_eclipse_finishes_in_sunlight() -> None:
     dark = replace(SMALL, load=0.05, work_s=4.0, crafts=True, night=True)
     assert PlacementRun(dark, 3, AtHome).run().mean_s > dark.work_s

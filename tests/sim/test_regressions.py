@@ -78,6 +78,7 @@ def test_a_service_keeps_its_state_while_the_disk_is_full():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_work_that_nobody_has_power_for_is_not_offered_all_the_time():
     """Guard against offering shards every second to nodes that have all declined them.
 
@@ -142,6 +143,7 @@ def test_a_holder_whose_lease_went_to_another_is_told_so():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_job_larger_than_all_queues_waits_for_room():
     """Guard against a busy loop of offers and refusals when all shard queues are full.
 
@@ -333,6 +335,7 @@ def test_no_invariant_fails_in_a_healthy_mesh(scenario):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
     """Guard against it founding a second group, which replaces its replica of the first."""
     assert violation_in("coordinator-restored-from-backup") == ""

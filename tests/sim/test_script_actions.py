@@ -92,6 +92,7 @@ def events_of(outcome: Outcome) -> list[tuple[float, str, str]]:
     return [((e.at - outcome.start) / SECOND, e.what, "".join(e.nodes)) for e in outcome.happened]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "word",
     [pytest.param(word, marks=[pytest.mark.long] * (word in APPLICATIONS)) for word in ACTIONS],

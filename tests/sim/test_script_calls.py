@@ -97,6 +97,7 @@ def test_a_bad_call_is_refused_with_its_line(tmp_path: Path, body: str, says: st
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_standing_job_sends_the_urgent_result_first(tmp_path: Path, driver: DriverName):
     contacts = [{"between": ["a", "b"], "to": "6s"}, {"between": ["a", "b"], "from": "16s"}]

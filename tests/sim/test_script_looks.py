@@ -34,6 +34,7 @@ WATCHED = """
 """A script that can look every 3 ms, also when a killed node's last packet is on the cable."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("driver", "mode"),
     [
@@ -53,6 +54,7 @@ def test_looking_does_not_change_a_run(tmp_path: Path, driver: DriverName, mode:
     assert [(bool(each.arrived_at), each.lost) for each in blind.packets[:4]] == [(True, "")] * 4
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_packet_just_sent_is_neither_lost_nor_a_violation(tmp_path: Path, driver: DriverName):
     body = """

@@ -54,6 +54,7 @@ def test_nothing_that_the_roster_says_is_sent():
         assert len(host.node.gossip._table) == 0
 
 
+@pytest.mark.extended
 def test_packets_arrive_when_predicted_and_jobs_complete():
     world = iridium(physics=ALL)
     world.run_for(5 * SECOND)

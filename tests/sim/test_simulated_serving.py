@@ -73,6 +73,7 @@ def run(
     return run_mesh(scenario, topology, 1, body)
 
 
+@pytest.mark.extended
 def test_a_model_outlives_its_origin_and_then_its_replica() -> None:
     outcome, controllers = run(
         SERVE,
@@ -112,6 +113,7 @@ def replicas_on(mesh: NodeMesh) -> list[str]:
     return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
 
 
+@pytest.mark.extended
 def test_a_stop_unloads_the_model_on_each_side_of_a_partition_that_learns_of_it() -> None:
     outcome, seen = run(
         replace(SERVE, replicas=2),
@@ -180,6 +182,7 @@ def test_the_replica_of_a_revoked_node_is_unloaded_and_its_client_fails() -> Non
     assert [not request.code for request in outcome.requests] == [True] * 11 + [False] * 9
 
 
+@pytest.mark.extended
 def test_a_response_goes_on_within_a_second_of_a_silent_stage_failing() -> None:
     def took_ns(*faults: Action) -> int:
         serve = ServeModel(source="origin", on=("a", "b", "origin"), stages=2, at="3s")
@@ -191,12 +194,14 @@ def test_a_response_goes_on_within_a_second_of_a_silent_stage_failing() -> None:
     assert SECOND // 2 < took_ns(Outage(nodes="b", at="11.6s")) - took_ns() < SECOND
 
 
+@pytest.mark.extended
 def test_control_is_handed_over_before_a_planned_outage_and_back_after_it() -> None:
     _, controllers = run(SERVE, Outage(nodes="origin", at="68s", warning="62s", lasting="4s"))
     assert [controllers[at] for at in (7, 10, 70, 79)] == [["origin"], ["a"], ["a"], ["origin"]]
     assert all(len(each) == 1 for each in controllers[10:73])
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("leaver", ["a", pytest.param("origin", marks=pytest.mark.extended)])
 def test_a_model_moves_off_a_retiring_node_and_no_request_fails(leaver: str) -> None:
     """The replica starts on `a` and control on `origin`. Both move a minute before the end."""

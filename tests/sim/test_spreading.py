@@ -19,6 +19,7 @@ def on_single_paths(flows, **keys):
         return run_flows(flows, **keys)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["packets", "paths"])
 def test_a_flow_of_three_links_fills_three_paths(mode):
     outcome = run_flows([("s-1-1", "s-3-3", 3 * LINK_BPS)], mode=mode, invariants=mode == "packets")

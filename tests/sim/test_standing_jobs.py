@@ -389,6 +389,7 @@ def test_a_node_runs_a_standing_job_on_its_own_files() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(2))
 def test_each_file_gets_one_result_whatever_crashes(seed: int) -> None:
     rng = Random(seed)

@@ -236,6 +236,7 @@ def saved(document: ScenarioFile, folder: Path) -> Outcome:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_run_folder_has_predicted_and_actual_contacts(tmp_path):
     job = {"from": "a", "to": "a", "at": "1s", "shards": 1, "estimate_s": 1}
     scenario = scenario_with(PASSES | {"truth": {"late_start": "15s"}, "jobs": [job]})

@@ -119,6 +119,7 @@ def test_the_seeds_draw_every_fault_and_read_back_as_they_were_written():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("number", range(6))
 def test_every_invariant_holds_on_unattended_nodes(number: int):
     assert run_seed(UNATTENDED_FIRST_SEED + number).details == ""

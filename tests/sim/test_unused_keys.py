@@ -183,6 +183,7 @@ def test_a_warning_depends_on_the_driver_and_on_the_other_keys(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_bundled_experiments_have_no_unused_key() -> None:
     runs = [(name, driver_of(open_scenario(name).scenario, None)) for name in bundled_scenarios()]
     for name, driver in [*runs, ("three-drivers", "full"), ("three-drivers", "real")]:

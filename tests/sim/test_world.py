@@ -105,6 +105,7 @@ def test_nodes_joined_only_by_standing_links_route_over_three_hops():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_latency_is_what_the_router_predicted_and_the_transmission():
     world = iridium()
     world.run_for(5 * SECOND)
@@ -167,6 +168,7 @@ def test_an_outbox_that_overflows_ends_the_link(monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_gossip_levels_all_tables_within_two_seconds():
     world = iridium()
     world.run_for(2 * SECOND)

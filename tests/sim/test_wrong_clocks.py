@@ -83,6 +83,7 @@ def test_a_standing_job_takes_just_the_files_published_after_its_start(ahead: st
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("nodes", "by"), [("c", "60s"), ("c", "-60s"), (["b", "c"], "60s")])
 def test_an_announced_outage_costs_no_work_and_no_life(nodes: str | list[str], by: str) -> None:
     outage = {"do": "outage", "nodes": "c", "at": "200s", "warning": "190s", "for": "30s"}

@@ -87,6 +87,7 @@ def test_a_split_job_survives_the_loss_of_any_node(small_children: None, victim:
     assert_whole(world, job)
 
 
+@pytest.mark.extended
 def test_cancelling_stops_all_children_and_a_retry_runs_the_rest(small_children: None) -> None:
     world, names = mesh(ONE_RING)
     job = submit(world, names[0], names[0])

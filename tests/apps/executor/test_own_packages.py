@@ -124,6 +124,7 @@ def reply() -> object:
     return modules.source("mine")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("has_bytecode", [True, pytest.param(False, marks=pytest.mark.linux)])
 @pytest.mark.parametrize(
     "source",

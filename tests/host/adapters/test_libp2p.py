@@ -107,6 +107,7 @@ async def test_two_nodes_that_dial_each_other_at_once_have_two_links() -> None:
         assert sorted(up.dialled for up in a.of(LinkUp)) == [False, True]
 
 
+@pytest.mark.extended
 async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
     async with running_hosts(2, emulate=lambda node: 0.2) as (a, b):
         link, _ = await join(a, b)

@@ -106,6 +106,7 @@ async def test_connections_of_a_peer_are_bounded() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_thousand_unused_streams_do_no_harm() -> None:
     times = RequestLimits(frame_s=1.0, end_s=0.2)
     requests = ClientRequests(FakeService(), times)

@@ -325,6 +325,7 @@ async def test_a_command_takes_no_more_memory_than_allowed(harness: WorkerHarnes
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_blobs_stay_while_they_are_used(harness: WorkerHarness) -> None:
     source = harness.blobs.put(b"x" * 100)
     script = "echo begun >&2; sleep 2; cat; head -c 9000 /dev/zero"

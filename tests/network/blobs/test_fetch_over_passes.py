@@ -114,6 +114,7 @@ def test_large_blobs_do_not_share_a_pass_in_which_one_could_complete() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_over_a_thousand_fetches_wait_for_a_pass_with_one_timer() -> None:
     world = world_of([("ground", "sat", 3_600, 4_000)])
     cids = [fetch(world, 100, mark=mark) for mark in range(1_100)]

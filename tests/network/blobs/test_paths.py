@@ -14,6 +14,7 @@ from tests.bench.simulated_transfers import side_by_side, simulated_s
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mbps", "light_ms", "size_mb", "share"),
     [

@@ -103,6 +103,7 @@ def test_an_answer_measures_the_delay() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @given(st.integers(0, 10**9), st.floats(0, 0.01), st.integers(1, 200))
 def test_two_ends_keep_a_link_that_loses_frames(seed: int, loss: float, light_ms: int) -> None:
     """Both ends keep an otherwise idle link for ten minutes under seeded random frame loss.

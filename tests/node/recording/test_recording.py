@@ -139,6 +139,7 @@ def refusal(data: bytes) -> str:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", sorted(set(EVENTS) - {"PlanLoaded", "RosterLoaded"}))
 @given(data=st.data())
 def test_every_event_is_restored_as_it_was(name: str, data: st.DataObject) -> None:

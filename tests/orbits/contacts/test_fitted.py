@@ -267,6 +267,7 @@ def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
 
 @outside_data.needs(outside_data.STARLINK)
 @pytest.mark.long
+@pytest.mark.extended
 def test_tiny_noise_changes_no_link_of_starlink(starlink: Sky) -> None:
     policy = policy_for(starlink)
     block = NOON // BLOCK_NS

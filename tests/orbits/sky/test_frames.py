@@ -25,6 +25,7 @@ from tests.orbits.sky.orbit_tables import (
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_celestial_frames_against_astropy() -> None:
     at = T0 + np.arange(7, dtype=np.int64) * 13 * HOUR // 7
     states = sgp4_states(LOW, at)

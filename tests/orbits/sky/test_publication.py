@@ -93,6 +93,7 @@ def test_relaunch_outlives_the_earlier_version_that_a_retirement_would_stop():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_year_of_daily_catalogues_keeps_two_of_them_and_the_retirements():
     ledger = Ledger()
     for day in range(365):

@@ -130,6 +130,7 @@ def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None
             assert (own_port, peer_port) == (port[node, next_node], port[next_node, node])
 
 
+@pytest.mark.extended
 def test_only_changes_are_written(folder: Path) -> None:
     before: dict[tuple[int, int], tuple[int, int, int]] = {}
     (directory,) = folder.glob("dynamic_state_*")

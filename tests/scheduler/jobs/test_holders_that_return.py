@@ -83,6 +83,7 @@ def test_the_first_result_wins_if_the_second_copy_is_held_up():
     assert not world.node("s1").scheduler.runner.held and not world.node("s2").scheduler.runner.held
 
 
+@pytest.mark.extended
 def test_a_holder_that_was_declared_dead_has_its_work_adopted():
     world = world_with(FIRST, [FIRST[0], *FIRST[3:]])
     ended_s, steps = finish(world, submit(world, 2))

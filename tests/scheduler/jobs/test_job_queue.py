@@ -68,6 +68,7 @@ class Cluster:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_waiting_jobs_start_by_priority_and_then_by_age():
     cluster = Cluster()
     cluster.fill(0.2, priority=9)
@@ -167,6 +168,7 @@ def test_jobs_in_lines_that_share_a_node_start_by_age_and_know_when():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_two_coordinators_that_compete_for_room_each_keep_their_order():
     cluster = Cluster("bd", check_invariants=False)
     for number, at in product(range(8), "ac"):

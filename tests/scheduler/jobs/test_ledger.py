@@ -122,6 +122,7 @@ def test_a_damaged_row_is_counted_and_hidden_from_the_node() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.extended) for n in range(4, 30))]
 )

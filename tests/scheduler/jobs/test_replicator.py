@@ -50,6 +50,7 @@ def test_a_job_outlives_its_daemon_from_the_instant_of_acceptance() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_job_whose_record_is_many_messages_outlives_the_daemon_that_accepted_it() -> None:
     world = ring()
     shards = tuple(ShardSpec(command=(str(number), *4 * (1_000 * "x",))) for number in range(120))
@@ -73,6 +74,7 @@ def test_results_are_delivered_while_more_arrive() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_results_stay_with_the_leader_where_their_sink_is_lost_for_good() -> None:
     world = ring()
     shards = tuple(ShardSpec(command=(str(number),)) for number in range(12))

@@ -43,6 +43,7 @@ def same(a: CandidateTable, b: CandidateTable) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @given(
     st.lists(any_candidate, min_size=8, max_size=8),
     st.lists(st.dictionaries(st.integers(0, 7), any_candidate, max_size=3)),

@@ -154,6 +154,7 @@ def test_a_node_that_declines_a_shard_is_no_holder_of_its_input(
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_guardians_are_not_replaced_while_the_uplink_brings_their_copy() -> None:
     """The input takes 80 s, and a learner of a small job is given 60 s."""
     world = mesh(ground=1, a=1, b=1, c=1, d=1)

@@ -63,6 +63,7 @@ def finish_of(counts: dict[NodeId, int], candidates: list[Candidate]) -> list[in
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=200)
 @given(candidate_lists, st.integers(0, 5))
 def test_placement_equals_brute_force(candidates: list[Candidate], shards: int) -> None:
@@ -80,6 +81,7 @@ def test_placement_equals_brute_force(candidates: list[Candidate], shards: int) 
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=200)
 @given(
     candidate_lists,

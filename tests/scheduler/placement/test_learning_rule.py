@@ -91,6 +91,7 @@ def test_an_explanation_does_not_call_the_rule():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_generator_depends_on_the_seed_and_on_the_node():
     runs = [(1, "a"), (1, "a"), (2, "a"), (1, "d")]
     first, *others = (holders(line_of_four(RANDOM, seed), at, shards=10) for seed, at in runs)
@@ -224,6 +225,7 @@ def test_state_in_the_module_gets_one_warning_and_the_rule_still_runs(setup, ste
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_grade_gives_a_class_its_results_and_compares_it_with_the_built_in_placement(tmp_path):
     (tmp_path / "mine.py").write_text(LISTENING)
     words = ["grade", f"{tmp_path}/mine.py", "--constellation", "iridium", "--json"]

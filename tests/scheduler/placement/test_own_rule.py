@@ -83,6 +83,7 @@ def test_the_benchmark_takes_a_connected_patch_of_a_large_constellation(monkeypa
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_judge_ranks_a_sensible_rule_between_the_built_in_one_and_chance(tmp_path):
     (tmp_path / "mine.py").write_text(EARLIEST + "def never(view, shard):\n    print(shard)\n")
     words = "judge --constellation iridium --worlds 80% --policies meshd,random --seeds 1 --json"

@@ -50,6 +50,7 @@ def apply_fault(cluster: RaftCluster, fault: str, node: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=40)
 @given(wanted=st.sampled_from((3, 5, 7)), first=pauses, steps=steps)
 def test_a_job_ends_while_most_of_its_guardians_live(

@@ -267,6 +267,7 @@ def test_a_sleep_to_an_instant_ends_exactly_at_it(instants: list[int], odd: floa
 
 
 @pytest.mark.long
+@pytest.mark.extended
 async def test_a_chain_of_twenty_thousand_sleeps_does_not_drift(sim_clock: SimClock) -> None:
     """Each sleep is rounded up slightly, and these errors must not accumulate."""
     mission = SimMissionClock(sim_clock, EPOCH)

@@ -40,6 +40,7 @@ SKY: dict[str, Any] = {
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", [3, 6, 19, 29, 70, 82])
 def test_fates_are_those_of_the_full_run_whatever_fails(seed: int) -> None:
     """Seed 19 has a slow neighbour, 29 and 82 have full windows under loss, and 70 has a
@@ -58,6 +59,7 @@ def series(outcome: Outcome, metric: str) -> list[tuple[int, str, float]]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_where_nothing_fails_most_packets_are_no_events_and_samples_are_the_same() -> None:
     full = run_in("full", {**SKY, "invariants": False})
     quick = run_in("paths", SKY)

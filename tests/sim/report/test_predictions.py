@@ -149,6 +149,7 @@ def transmission_ns(outcome: Outcome, hops: dict[tuple[str, str], int], grounds:
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.extended)])
 def test_what_is_beyond_a_prediction_is_told_in_its_parts(
     which: str, request: pytest.FixtureRequest

@@ -234,6 +234,7 @@ def test_a_damaged_folder_is_refused_with_what_to_do(run: FinishedRun, tmp_path:
         read_run(tmp_path / "run")
 
 
+@pytest.mark.extended
 def test_what_no_one_has_thought_of_yet_is_drawn_with_its_unit(run: FinishedRun):
     start = run.outcome.start
     times = [start + second * SECOND for second in range(4)]
@@ -334,6 +335,7 @@ def test_run_leaves_a_folder_and_says_where(small: Path, tmp_path: Path):
     assert [path.name for path in Path("runs").iterdir()] == ["small-heap-1"]
 
 
+@pytest.mark.extended
 def test_run_takes_a_word_of_the_scenario_otherwise(small: Path):
     result = cli.invoke(
         app, ["run", str(small), "--set", "packets[0].count=3", "--no-out", "--json"]

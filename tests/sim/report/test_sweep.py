@@ -284,6 +284,7 @@ def test_slugs_name_folders_and_tell_settings_apart():
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_compare_sets_the_settings_of_a_sweep_side_by_side(line: Path, tmp_path: Path):
     out = tmp_path / "out"
     sweep(line, *LOSSES, "--jobs", 2, "--out", out)

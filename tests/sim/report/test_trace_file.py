@@ -116,6 +116,7 @@ def test_a_damaged_trace_is_refused_wherever_it_is_cut(run_folder: Path):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_long_run_drops_a_large_trace_and_is_repeated_for_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
