@@ -122,8 +122,7 @@ def swarm(
     began = time.perf_counter()
     try:
         with ProgressLine() as line:
-            report = _reporter(line, seeds)
-            campaign = run_campaign(chosen, min(processes, seeds), report)
+            campaign = run_campaign(chosen, min(processes, seeds), _reporter(line, seeds))
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
