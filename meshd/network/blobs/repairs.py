@@ -8,7 +8,7 @@ from meshd.core import BlobWanted, Effect
 from meshd.network.blobs.choice import Reach, SourceCosts
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.router import Router
-from protocols.types import MINUTE, SECOND, Cid, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, NodeId
 
 REPAIR_NS = 30 * SECOND
 """Idle timeout of the fetch that replaces a damaged blob."""
@@ -48,20 +48,21 @@ class Repairs:
         """Return the request to repair a damaged blob, unless none of `holders` has a route."""
         nodes = self._others(holders)
         nodes = [node for node in nodes if self._costs.reach(node, now) != Reach.NO_ROUTE]
-        if not nodes or cid not in self.pins.lost:
-            return []
-        return [BlobWanted(cid, nodes[0], REPAIR_NS, others=tuple(nodes[1:]), repairs=True)]
+        return _repair(cid, nodes, REPAIR_NS) if cid in self.pins.lost else []
 
     def request_at_start(self, cid: Cid, holders: Iterable[NodeId | None]) -> list[Effect]:
         """Return the request to repair a blob that is gone when the node starts.
 
         No holder has a route at that moment, so the fetch waits for one.
         """
-        nodes = self._others(holders)
-        if not nodes:
-            return []
-        others = tuple(nodes[1:])
-        return [BlobWanted(cid, nodes[0], RESTART_REPAIR_NS, others=others, repairs=True)]
+        return _repair(cid, self._others(holders), RESTART_REPAIR_NS)
 
     def _others(self, holders: Iterable[NodeId | None]) -> list[NodeId]:
         return [node for node in dict.fromkeys(holders) if node is not None and node != self._me]
+
+
+def _repair(cid: Cid, holders: list[NodeId], idle_ns: Duration) -> list[Effect]:
+    """Return the request to fetch a blob again from these holders, unless there are none."""
+    if not holders:
+        return []
+    return [BlobWanted(cid, holders[0], idle_ns, others=tuple(holders[1:]), repairs=True)]
