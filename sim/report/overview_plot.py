@@ -32,6 +32,9 @@ from sim.report.plotting import (
 )
 from sim.report.time_plots import label_time_axis
 
+OVERVIEW = "overview"
+"""The name of the figure, which a report shows before all others."""
+
 PANELS_MAX = 12
 """Maximum number of panels in the figure."""
 
@@ -91,7 +94,7 @@ def overview_plot(outcome: Outcome) -> list[Plot]:
         cap_note(MARKS_MAX, len(outcome.marks), "marks"),
     )
     size = FigureSize(WIDTH_IN, sum(heights) + 0.5)
-    return [Plot("overview", "Overview", caption, paint, size, wide=True, note=note)]
+    return [Plot(OVERVIEW, "Overview", caption, paint, size, wide=True, note=note)]
 
 
 def _label_rows(marks: Sequence[Mark], outcome: Outcome) -> list[int]:

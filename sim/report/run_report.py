@@ -33,7 +33,7 @@ from sim.report.load_plots import congestion_html, has_load, load_plots
 from sim.report.map_data import MapData
 from sim.report.map_plot import map_plot
 from sim.report.node_timeline import node_timeline
-from sim.report.overview_plot import overview_plot
+from sim.report.overview_plot import OVERVIEW, overview_plot
 from sim.report.packet_plots import packet_plots
 from sim.report.plotting import Plot, TimeAxis, cap_note
 from sim.report.run_folder import RunRecord, SavedRun
@@ -143,14 +143,15 @@ def report_of(run: SavedRun) -> str:
     marks = "Orange dashed lines, or ticks if there are many, mark the actions of the timeline."
     marks = html.paragraph(marks) if actions_of(outcome) else ""
     plots = run_plots(outcome, run.chart)
-    overview = len(overview_plot(outcome))
+    overview = [plot for plot in plots if plot.name == OVERVIEW]
+    others = [plot for plot in plots if plot.name != OVERVIEW]
     return html.page(
         f"{verdict_text(record)}: {record.scenario}, {record.driver}, seed {record.seed}",
         _header(record, outcome),
         verdict_html(run.record, record),
         congestion_html(congestion, record.true_metrics),
         html.question_block(scenario.question, scenario.method, scenario.expectation),
-        html.figures(plots[:overview]),
+        html.figures(overview),
         html.key_figures(_key_metrics(record, is_loaded=has_load(outcome, congestion))),
         html.section("Expectations", expectations_html(record)),
         html.section("Corrected figures", corrections_html(run.record, record)),
@@ -158,7 +159,7 @@ def report_of(run: SavedRun) -> str:
         html.section("Workflows", html.table(("", "result"), workflow_rows(outcome))),
         html.section("Programs", programs_html(outcome)),
         html.section("The run", _player(run)),
-        html.section("Figures", marks, html.figures(plots[overview:])),
+        html.section("Figures", marks, html.figures(others)),
         html.section("Contacts", contacts_html(outcome, record.true_metrics)),
         html.section("Beyond prediction", _excess(run.record, record)),
         html.section("Timeline", _timeline(outcome)),
