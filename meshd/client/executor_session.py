@@ -418,11 +418,7 @@ class ExecutorSession:
                 )
                 self._add(link)
             case "retiring":
-                with self.changed:
-                    link = links[report.worker]
-                    # A worker may have had a call since it was reported as idle.
-                    if report.code != "idle" or self.monitor.is_spare(link):
-                        self._perform(self.dispatcher.on_retiring(link.number, time.monotonic_ns()))
+                self._on_retiring(report, links[report.worker])
             case "ended" if report.worker in links:
                 links.pop(report.worker).ending.set_result(report)
             case "ended":
@@ -454,6 +450,15 @@ class ExecutorSession:
             self.dispatcher.on_started(link.number)
             self.changed.notify_all()
         self._start_thread(partial(self._serve, link))
+
+    def _on_retiring(self, report: ExecutorReport, link: WorkerLink) -> None:
+        with self.changed:
+            # A worker may have had a call since it was reported as idle.
+            if report.code != "idle" or self.monitor.is_spare(link):
+                self._perform(self.dispatcher.on_retiring(link.number, time.monotonic_ns()))
+        if report.code == "wall-limit" and not link.is_ready:
+            why = "it was not ready after half of its time limit, so raise wall_s"
+            self._on_failed_start(msgspec.structs.replace(report, message=why))
 
     def _on_failed_start(self, report: ExecutorReport) -> None:
         """Give up if workers keep dying before they are ready, and none is working."""
@@ -520,8 +525,8 @@ class ExecutorSession:
                 self._inheritance.warn(f"in the initializer, {failure}")
             with self.changed:
                 link.is_ready = True
-                self._failed_starts = 0
                 if link.number in self.links:
+                    self._failed_starts = 0
                     self._perform(self.dispatcher.on_ready(link.number, now))
                 self.changed.notify_all()
         if self.is_shut_down:

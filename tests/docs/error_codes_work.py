@@ -348,8 +348,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Read the reason in the message. If it is a limit, raise `memory_mb` or `wall_s`.",
         ),
         "worker-start-failed": (
-            "Three workers in a row died before they were ready.",
-            "Read the reason in the message, and check the initializer and `memory_mb`.",
+            "Three workers in a row died or ran out of time before they were ready.",
+            "Read the reason in the message, and check the initializer, `memory_mb` and `wall_s`.",
         ),
         "initializer-failed": (
             "The executor's initializer raised an exception on a worker.",

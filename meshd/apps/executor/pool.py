@@ -295,9 +295,10 @@ class ExecutorPool:
             if not worker.has_spoken and worker.node is not None:
                 self._avoided[worker.node] = now.real + AVOID_NS
             self._end(worker, now, *ending)
-        elif reason := self._reason_to_retire(worker, view, now):
+        elif (retirement := self._reason_to_retire(worker, view, now)) is not None:
             worker.is_retiring = True
-            self._effects.append(self._report_on("retiring", worker, message=reason))
+            code, message = retirement
+            self._effects.append(self._report_on("retiring", worker, code=code, message=message))
 
     def _ending(
         self, worker: PlacedWorker, view: JobView, now: PoolTime
@@ -331,21 +332,23 @@ class ExecutorPool:
             return "worker-lost", f"its node no longer qualifies: {reason}", False
         return None
 
-    def _reason_to_retire(self, worker: PlacedWorker, view: JobView, now: PoolTime) -> str:
-        """Return why a running worker should now begin to retire, or "" if it should not."""
+    def _reason_to_retire(
+        self, worker: PlacedWorker, view: JobView, now: PoolTime
+    ) -> tuple[str, str] | None:
+        """Return the code and message with which a running worker now retires, or None."""
         if worker.started_at is None or worker.node is None or worker.is_retiring:
-            return ""
+            return None
         real_s = (now.real - worker.started_at) / SECOND
         mission_s = (now.mission - view.row.submitted_at) / SECOND
         if (
             max(real_s / self._spec.limits.wall_s, mission_s / self._spec.deadline_s)
             >= RETIRE_SHARE
         ):
-            return "it was renewed before its time limit"
+            return "wall-limit", "it was renewed before its time limit"
         ahead_ns = round(self._estimate_ns * LEAVING_SHARE)
         reason = self._position_fault(worker, ahead_ns, now)
         reason = reason or self._gaps.reason(worker.node, now.mission, ahead_ns)
-        return reason and f"its node is about to stop qualifying: {reason}"
+        return ("", f"its node is about to stop qualifying: {reason}") if reason else None
 
     def _position_fault(self, worker: PlacedWorker, ahead_ns: Duration, now: PoolTime) -> str:
         """Return why a worker's node leaves its region, sunlight or service in this time, or ""."""

@@ -62,6 +62,7 @@ class ExecutorReport(msgspec.Struct, omit_defaults=True):
     """The error code that says why a worker ended or the executor failed.
 
     A `retiring` report with the code `idle` may be ignored if the worker has since been used.
+    One with the code `wall-limit` says that half of the worker's time has passed.
     """
     message: str = ""
     """The reason for the change, for people. With `opened`, it is a warning or empty."""

@@ -190,10 +190,19 @@ def test_failed_initializer_breaks_the_pool(mesh: Mesh) -> None:
 
 
 @pytest.mark.extended
+def test_initializer_that_outlasts_half_the_time_limit_breaks_the_executor(mesh: Mesh) -> None:
+    with (
+        pytest.raises(BrokenExecutor, match="not ready after half of its time limit"),
+        mesh.executor(1, wall_s=4, initializer=time.sleep, initargs=[3]) as pool,
+    ):
+        pool.submit(abs, 1).result(WITHIN_S)
+
+
+@pytest.mark.extended
 def test_worker_is_renewed_before_its_time_limit_and_leaves_a_receipt(
     mesh: Mesh, homes: Path
 ) -> None:
-    with mesh.executor(1, labels="ben", wall_s=3) as pool:
+    with mesh.executor(1, labels="ben", wall_s=10) as pool:
         (first,) = pool.workers
         until(lambda: pool.workers not in ([], [first]), WITHIN_S)
         assert pool.submit(os.getenv, "MESHD_WORKER_INDEX").result() == "0"
