@@ -19,7 +19,7 @@ from meshd.demo.fleet import open_fleet
 from meshd.host.config import Config
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import format_time
-from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
+from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate, first_tick
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 from sim.drivers.clocks import SimClock, SimMissionClock
@@ -149,21 +149,22 @@ async def test_loaded_elements_survive_a_restart(fast_group: DaemonGroup) -> Non
     file.write_text(omm(tuple(SETS)))
     a = await fast_group.up("a", Config(name="a", catalog=(str(file),)))
     before = plan_of(a)
-    request = ElementsRequest(format_time(NOON), {"new.json": omm(newer(3))})
+    files = {"new.json": omm(newer(3))}
+    tick = first_tick(fast_group.shared.clock.now() + 20 * SECOND)  # noon, after a quick start
+    request = ElementsRequest(format_time(tick), files)
     answer = await a.api.elements.load(request)
-    assert (answer.taken, answer.refused, answer.at) == (3, [], "2025-09-23T12:00:00.000Z")
+    assert (answer.taken, answer.refused, answer.at) == (3, [], format_time(tick))
     status = a.api.elements.status()
     assert [(waiting.at, waiting.satellites) for waiting in status.waiting] == [(answer.at, 3)]
     assert status.sky == before.sky != answer.sky
-    await until(lambda: plan_of(a).sky == answer.sky)
-    assert fast_group.shared.clock.now() >= NOON
+    await until(lambda: plan_of(a).sky == answer.sky, within_s=60)
+    assert fast_group.shared.clock.now() >= tick
     after = plan_of(a)
     assert after.digest != before.digest and after.start == before.start
     status = a.api.elements.status()
     assert (status.sky, status.waiting) == (answer.sky, [])
     with pytest.raises(InputError, match="none of these"):
-        next_tick = format_time(NOON + 2 * TICK_NS)
-        await a.api.elements.load(ElementsRequest(next_tick, {"new.json": omm(newer(3))}))
+        await a.api.elements.load(ElementsRequest(format_time(tick + 2 * TICK_NS), files))
     await fast_group.kill("a")
     again = await fast_group.up("a", Config(name="a", catalog=(str(file),)))
     assert plan_of(again).sky == answer.sky

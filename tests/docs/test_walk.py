@@ -40,7 +40,7 @@ IN_CI = (
 """The pages that CI follows: the README, and those that take a few seconds."""
 ALONE = ("docs/quickstart.md", "docs/simulation/drivers.md", "docs/simulation/emulator.md")
 """The pages whose real daemons fall behind unless they run alone."""
-ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
+ERROR = re.compile(r"^meshd: (warning:)?.* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(
     r"cat |python (?!-m meshd.examples.diloco|/tmp/mesh/primes.py)"
     r"|meshd (route|links|region show) .*--(at|from) 20"
@@ -138,7 +138,7 @@ def fault_of(step: Step, code: int, printed: str) -> str | None:
     errors = ERROR.findall(step.shown)
     if ERROR.findall(printed) != errors or "Traceback" in printed:
         return "unexpected error, or none"
-    if bool(code) != bool(errors):
+    if bool(code) != any(not is_warning for is_warning, _ in errors):
         return f"exit code {code}"
     if step.shown and not printed:
         return "no output"

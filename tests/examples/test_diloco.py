@@ -110,6 +110,7 @@ def test_the_weights_survive_a_lost_worker_and_a_restarted_script(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.extended
+@pytest.mark.alone  # Every worker must meet a round's deadline of 2 s.
 def test_the_demo_trains_on_after_a_satellite_is_killed():
     facts = trio.run(training_demo, lambda line: None)
     assert [each.round for each in facts.rounds] == list(range(1, 21))
