@@ -9,9 +9,9 @@ from msgspec import msgpack
 from meshd.core import FilePublished
 from meshd.core.files import FileExpected
 from meshd.core.health import ProblemOccurred
-from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import Cid
+from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_file_output
 from sim.outcomes.outcome import Arrival
@@ -47,9 +47,7 @@ class FileClient:
         store = partial(world.store, host.name)
         try:
             event = stored_request(world.seed, action, store, lambda n: world.host(n).id, world.now)
-        except MeshError as error:
-            if error.code not in ("store-full", "blob-too-large"):
-                raise
+        except NoRoomError as error:
             return self._refuse(host, action, error.code)
         if isinstance(event, FilePublished):
             content = event.cid, isinstance(action, Publish) and action.urgent

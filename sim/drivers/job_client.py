@@ -16,6 +16,7 @@ from meshd.scheduler.jobs.attempts import RETRYABLE, next_attempt_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import NotFound
 from protocols.types import JobId, NodeId
+from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
 from sim.outcomes.outcome import Arrival
@@ -59,7 +60,7 @@ class JobClient:
         number = len(world.recorder.jobs)
         try:
             key = submit_job(world, action)
-        except NotFound as error:  # No published file matches, so the client gives up.
+        except (NotFound, NoRoomError) as error:  # The inputs match no file, or do not fit.
             key = JobId(f"job-{number + 1}")
             log = JobLog(key, world.host(action.source).id, world.now, 0, action.name)
             log.refusal = (world.now, error.code)
@@ -91,7 +92,10 @@ class JobClient:
         attempt = next_attempt_id(view) if view and view.row.status in RETRYABLE else None
         if view is None or attempt is None:
             return ""
-        stored_job(world.seed, submit, number, partial(world.store, host.name), NodeId)
+        try:
+            stored_job(world.seed, submit, number, partial(world.store, host.name), NodeId)
+        except NoRoomError:
+            return ""
         key = world.recorder.job_key(attempt, host.id)
         attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name, sink=log.sink)
         world.recorder.jobs.setdefault(key, attempt_log)

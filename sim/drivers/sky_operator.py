@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from msgspec import structs
@@ -11,6 +12,7 @@ from meshd.core import Publish, SkyVersionsHeld
 from meshd.orbits.sky.publication import publish_version
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.types import MINUTE
+from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.sky_plans import NodePlanners
 from sim.scenario.actions import PublishSky
@@ -136,7 +138,8 @@ class SkyOperator:
             self._retrying.remove(host.name)
             return
         if host.node is not None and host.backlog is None and not host.blobs.full:
-            self._hand_over(host, listed, missing)
+            with suppress(NoRoomError):
+                self._hand_over(host, listed, missing)
         world.call_after(RETRY_NS, self._try, host)
 
     def _hand_over(

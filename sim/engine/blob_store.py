@@ -11,6 +11,10 @@ from protocols.types import Cid
 from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted, compacted, has_cid, part_of
 
 
+class NoRoomError(MeshError):
+    """The error of a store whose capacity does not allow a blob."""
+
+
 class MemoryBlobStore:
     """An in-memory blob store that implements `ports.BlobPort` for simulated hosts.
 
@@ -91,7 +95,7 @@ class MemoryBlobStore:
         """Store a complete blob and return its content id. This repairs a damaged blob.
 
         Raises:
-            MeshError: "store-full" or "blob-too-large" if the capacity does not allow it.
+            NoRoomError: "store-full" or "blob-too-large" if the capacity does not allow it.
         """
         blob = compacted(data)
         cid = cid_of_compacted(blob)
@@ -105,7 +109,7 @@ class MemoryBlobStore:
         space = self.ledger.space_for(len(blob), has_copy=has_copy)
         if code := self._evict(*self.ledger.room_for(space)):
             used = f"{self.ledger.bytes_pinned:,} of its {self.bytes_max:,} bytes are in use"
-            raise MeshError(code, f"the store cannot keep a blob of {len(blob):,} bytes: {used}")
+            raise NoRoomError(code, f"the store cannot keep a blob of {len(blob):,} bytes: {used}")
         self._blobs[cid] = blob
         self.ledger.add(cid, len(blob), has_copy=has_copy)
         return cid

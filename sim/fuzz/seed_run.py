@@ -42,9 +42,16 @@ class SeedResult:
 
 
 def run_seed(seed: int) -> SeedResult:
-    """Generate the random scenario of a seed, run it, and return the result."""
+    """Generate the random scenario of a seed, run it, and return the result.
+
+    Raises:
+        MeshError: If the scenario cannot be run. The message names the seed.
+    """
     generated = generate_scenario(seed)
-    result = run_scenario(generated.scenario, seed)
+    try:
+        result = run_scenario(generated.scenario, seed)
+    except MeshError as error:
+        raise MeshError(error.code, f"seed {seed}: {error.message}") from error
     result.faults = dict(generated.faults)
     result.shape = generated.shape
     return result

@@ -102,6 +102,16 @@ def test_a_bit_flips_in_the_blob_that_is_asked_for():
     ]
 
 
+def test_a_job_whose_files_do_not_fit_fails_and_the_run_goes_on():
+    picture = {"do": "publish", "from": "s", "name": "a", "size_bytes": 900_000, "at": "1s"}
+    job = {"do": "submit", "from": "s", "to": "g", "shards": 1, "estimate_s": 0.1}
+    jobs = [job | {"model_bytes": 600_000, "at": "2s"}, job | {"at": "3s"}]
+    world = world_after(hardware=[{"nodes": "s", "blobs_max_mb": 1}], timeline=[picture, *jobs])
+    refused, small = world.recorder.jobs.values()
+    assert refused.refusal[1] == "store-full"
+    assert (small.refusal, list(small.endings)) == (None, ["completed"])
+
+
 @pytest.mark.parametrize("days", [-400, 40])
 def test_a_reboot_leaves_a_wrong_clock_until_it_is_set(days: int):
     reboot = REBOOT | {"by": f"{days}d", "down": "3s"}
