@@ -106,6 +106,11 @@ class SteadyClock:
         jumped_ns = row.ahead_ns - row.trusted_ns
         return jumped_ns if row.witnessed or row.ahead_ns != row.settled_ns else 0
 
+    @property
+    def probation_ends_at(self) -> Instant:
+        """The mission time at which the probation of the latest jump ends, or 0 without a jump."""
+        return self.mission_time(self._row.settles_at) if self._row.settles_at else 0
+
     def read(self, now: Instant) -> Instant:
         """Return the steady time at the mission time `now`."""
         return max(self._floor, now - self._row.ahead_ns)

@@ -105,7 +105,8 @@ def test_a_read_letter_is_remembered_over_a_date_in_the_future() -> None:
     mailbox = world.node("n1").letters.mailbox
     assert mailbox.knows(world.host("n0").id, letter)
     until(world, 75)
-    assert mailbox.usage().remembered == 0
+    assert mailbox.usage().remembered == 1
+    assert world.now + 6 * DAY < mailbox.next_deadline() < world.now + 7 * DAY
 
 
 @pytest.mark.long

@@ -23,14 +23,14 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification, Subscription
-from meshd.network.letters.mailbox import StoredLetter
+from meshd.network.letters.mailbox import LIFETIME_MAX_NS, StoredLetter
 from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.forward import PacketIds
 from protocols.types import SECOND, PacketId
 
-LIFETIME_MAX_S = 7 * 86_400.0
+LIFETIME_MAX_S = LIFETIME_MAX_NS / SECOND
 """Maximum lifetime that a sender may give a letter before it expires undelivered."""
 
 WAIT_MAX_S = 170.0

@@ -15,10 +15,13 @@ from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.letter import Letter
-from protocols.types import Duration, Instant, NodeId, PacketId
+from protocols.types import HOUR, Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
-"""Maximum number of tombstones, which mark read letters until they expire to reject duplicates."""
+"""Maximum number of tombstones, which mark read letters to reject duplicates."""
+
+LIFETIME_MAX_NS = 7 * 24 * HOUR
+"""Longest lifetime of a letter."""
 
 STREAMS_MAX = 1_024
 """Maximum number of streams whose position is tracked. The least recently active is evicted."""
@@ -117,7 +120,7 @@ class Mailbox:
     def next_deadline(self) -> Instant | None:
         times = [self._gap_ends_at(early[min(early)]) for early in self._early.values()]
         if self._expiries:
-            times.append(self._steady.surely_at(self._expiries[0][0]))
+            times.append(self._first_forgotten_at())
         return min(times, default=None)
 
     # --- changes ----------------------------------------------------------------------------------
@@ -189,8 +192,8 @@ class Mailbox:
         del self._by_port[port][number]
         if not self._by_port[port]:
             del self._by_port[port]
-        # The tombstone outlasts the letter, whatever the clocks show by then.
-        until = min(stored.letter.expires_at + CORRECTION_MAX_NS, NANOSECONDS_MAX)
+        # A sender whose clock was behind may postpone the expiry, by less than the lifetime.
+        until = min(stored.letter.expires_at + LIFETIME_MAX_NS + CORRECTION_MAX_NS, NANOSECONDS_MAX)
         self._remember(key, until)
         row = Persist(_taken_key(key), str(until).encode())
         return [Persist(_mail_key(number), None), row, *self._forget_oldest()]
@@ -202,7 +205,7 @@ class Mailbox:
         effects: list[Effect] = []
         for stream in list(self._early):
             effects += self._admit_next(stream, now)
-        while self._expiries and self._expiries[0][0] <= self._steady.earliest(now):
+        while self._expiries and self._first_forgotten_at() <= now:
             effects += self._forget(heapq.heappop(self._expiries)[1])
         return effects
 
@@ -277,6 +280,13 @@ class Mailbox:
     def _remember(self, key: LetterKey, until: Instant) -> None:
         self._taken[key] = until
         heapq.heappush(self._expiries, (until, key))
+
+    def _first_forgotten_at(self) -> Instant:
+        """Return when the next tombstone goes, which is never during the probation of a jump.
+
+        Its date may be far in the past if both clocks were behind when the letter arrived.
+        """
+        return max(self._steady.surely_at(self._expiries[0][0]), self._steady.probation_ends_at)
 
     def _forget_oldest(self) -> list[Effect]:
         if len(self._taken) <= TAKEN_MAX:

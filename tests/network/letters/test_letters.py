@@ -272,7 +272,19 @@ def test_a_letter_that_was_read_is_remembered_until_it_has_expired_everywhere() 
     b.do(b.machine.handle(LetterTaken(1), T0))
     assert list(b.rows) == ["mail-taken/A/x"]
     assert b.get(offer, A, T0 + 60 * SECOND) == [] and b.unread == []
-    assert b.wake() == (T0 + 125 * SECOND, []) and b.rows == {}  # 65 s more for a wrong clock
+    assert b.wake() == (T0 + (7 * 86_400 + 125) * SECOND, []) and b.rows == {}
+
+
+def test_a_read_letter_is_not_read_again_when_its_sender_corrects_the_expiry() -> None:
+    """The sender's clock was 50 minutes behind, so the first copy seemed to have only 10 left."""
+    b = LetterNode(B)
+    (early,) = LetterNode(A).post("x", lifetime_s=600)
+    (corrected,) = LetterNode(A).post("x", lifetime_s=3_600)
+    b.get(early, A)
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    later = T0 + 3_000 * SECOND
+    b.do(b.machine.handle(TimerFired(), later))
+    assert len(b.get(corrected, A, later)) == 1 and b.unread == []
 
 
 def test_a_full_mailbox_refuses_a_letter_that_then_arrives_later(
