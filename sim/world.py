@@ -50,6 +50,7 @@ from meshd.core import (
 )
 from meshd.core.roster import Roster, roster_of
 from meshd.core.storage import KEEP_ALL, Retention
+from meshd.network.blobs.disk_effects import started_with
 from meshd.network.forwarding.custody import Custody
 from meshd.node.node import Node, NodeConfig
 from meshd.orbits.contacts.access_profile import AccessLink
@@ -381,9 +382,7 @@ class World(Simulator):
                     self.hold_until_first_commit(host)
 
     def _first_events(self, host: Host, rows: tuple[tuple[str, bytes], ...]) -> Iterator[Event]:
-        cids = host.blobs.cids()
-        sizes = tuple(host.blobs.size(cid) or 0 for cid in cids)
-        yield Started(rows, cids, (host.address,), sizes or UNSET)
+        yield started_with(rows, host.blobs, (host.address,))
         if host.name in self._unconfigured:
             yield from self._standing_links.get(host.name, ())
         if self.plan is None:

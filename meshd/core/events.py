@@ -30,6 +30,8 @@ class Started:
     """The addresses at which other nodes can dial this node."""
     blob_sizes: tuple[int, ...] | UnsetType = UNSET
     """The size in bytes of each of `blobs`, or UNSET in a recording of an earlier release."""
+    released: tuple[Cid, ...] | UnsetType = UNSET
+    """Those of `blobs` that the store may evict, or UNSET if there are none."""
 
 
 @dataclass(frozen=True, slots=True)

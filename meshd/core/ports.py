@@ -119,6 +119,10 @@ class BlobPort(Protocol):
         ...
 
     def cids(self) -> tuple[Cid, ...]: ...
+    def is_pinned(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and has not been released."""
+        ...
+
     def hold(self, data: bytes) -> Cid:
         """Buffer a small blob in memory until the next `flush`, and return its content id.
 

@@ -48,7 +48,6 @@ from meshd.core import (
     SendFrame,
     ShardFinished,
     SkyVersionsHeld,
-    Started,
     StopShard,
     StoreChanged,
     TimerFired,
@@ -60,7 +59,12 @@ from meshd.core.storage import DAMAGED
 from meshd.daemon.accounting import Accounting
 from meshd.daemon.delayed_acks import DelayedAcks
 from meshd.host.adapters.threads import run_in_thread
-from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
+from meshd.network.blobs.disk_effects import (
+    DISK_EFFECTS,
+    DiskEffect,
+    perform_disk_effects,
+    started_with,
+)
 from meshd.node.node import Node
 from protocols.errors import MeshError
 from protocols.features import STREAM_PORT
@@ -381,9 +385,7 @@ class Driver:
         rows = self.accounting.ledger.restore(ports.store.load(), ports.clock.now())
         for key in ports.store.damaged_keys:
             self.report(Note("row-set-aside", {"key": key, "message": "its checksum is wrong"}))
-        blobs = ports.blobs.cids()
-        sizes = tuple(ports.blobs.size(cid) or 0 for cid in blobs)
-        self._handle(Started(rows, blobs, addresses, sizes))
+        self._handle(started_with(rows, ports.blobs, addresses))
 
     def wake(self) -> None:
         """Compare the node's deadlines with the clock again, as is needed after a step of it."""

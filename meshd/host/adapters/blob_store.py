@@ -168,6 +168,11 @@ class BlobStore:
             self.open()
             return tuple(sorted(self.ledger.entries))
 
+    def is_pinned(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and has not been released."""
+        entry = self.ledger.entries.get(cid)
+        return entry is not None and not entry.is_released
+
     def view(self) -> tuple[tuple[Cid, int, bool], ...]:
         """Return (cid, size, pinned) for every complete blob, without affecting the eviction order.
 

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import TypeAlias, get_args
 
+from msgspec import UNSET
+
 import protocols
 from meshd.core import (
     BlobOpened,
@@ -23,6 +25,7 @@ from meshd.core import (
     PieceWritten,
     ReadBlob,
     ReleaseBlob,
+    Started,
     WriteBlob,
 )
 from meshd.core.ports import BlobPort, BlobUnreadable, StoreBlocked
@@ -78,6 +81,16 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
         case ReleaseBlob(cid=cid):
             store.release(cid)
     return []
+
+
+def started_with(
+    rows: tuple[tuple[str, bytes], ...], store: BlobPort, addresses: tuple[str, ...]
+) -> Started:
+    """Return the first event of a node that has these rows and this store on its disk."""
+    cids = store.cids()
+    sizes = tuple(store.size(cid) or 0 for cid in cids)
+    released = tuple(cid for cid in cids if not store.is_pinned(cid))
+    return Started(rows, cids, addresses, sizes or UNSET, released or UNSET)
 
 
 def _open(cid: Cid, store: BlobPort) -> Event:

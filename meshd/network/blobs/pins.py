@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from meshd.core import Effect, Note, Persist, ReleaseBlob, Started
+from meshd.core import Effect, Note, OpenBlob, Persist, ReleaseBlob, Started
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.routing.steady_clock import SteadyClock
@@ -60,6 +60,9 @@ class PinSet:
         """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
         self._idle_until: OrderedDict[Cid, Instant] = OrderedDict()
         """The steady time at which each blob without pins will be released, in ascending order."""
+        self._evictable: dict[Cid, None] = {}
+        """The blobs that had been released before the start, until the first timer after it."""
+        self._started_at: Instant = 0
         self._sizes: dict[Cid, int] = {}
         self.size_bytes = 0
         self._provenance: dict[Cid, _Provenance] = {}
@@ -125,6 +128,8 @@ class PinSet:
         self._pins = {cid: int(cid in self._user_pins) for cid in started.blobs}
         idle = (cid for cid, wants in self._pins.items() if not wants)
         self._idle_until = OrderedDict.fromkeys(idle, self._steady.read(now) + IDLE_NS)
+        self._evictable = dict.fromkeys(started.released or ())
+        self._started_at = now
         for cid, size in zip(started.blobs, started.blob_sizes or (), strict=False):
             self.set_size(cid, size)
 
@@ -137,6 +142,7 @@ class PinSet:
         self._pins[cid] = self._pins.get(cid, 0) + fresh + wants + self._lost.pop(cid, 0)
         self._idle_until.pop(cid, None)
         if not self._pins[cid]:
+            self._evictable.pop(cid, None)  # It has been stored anew.
             self._begin_idling(cid, self._steady.read(now) + IDLE_NS)
 
     def _begin_idling(self, cid: Cid, until: Instant) -> None:
@@ -215,21 +221,40 @@ class PinSet:
         return [Persist(KEPT_ROW + cid, None), *released]
 
     def next_deadline(self) -> Instant | None:
+        if self._evictable:
+            return self._started_at
         until = next(iter(self._idle_until.values()), None)
         return None if until is None else self._steady.mission_time(until)
 
     def wake(self, now: Instant) -> list[Effect]:
         """Release the blobs whose grace period has ended without anything pinning them."""
-        effects: list[Effect] = []
+        effects = self._settle_evictable()
         while (due := self.next_deadline()) is not None and due <= now:
             effects += self._release(next(iter(self._idle_until)))
+        return effects
+
+    def _settle_evictable(self) -> list[Effect]:
+        """Make the store protect the released blobs that restored rows pin, and forget the others.
+
+        The store evicts a released blob without notice, so the node must not count on it.
+        """
+        effects: list[Effect] = []
+        for cid in self._evictable:
+            if self._pins.get(cid):
+                effects.append(OpenBlob(cid))
+            elif cid in self._pins:
+                self._forget(cid)
+        self._evictable.clear()
         return effects
 
     def _release_if_forgotten(self, cid: Cid) -> list[Effect]:
         return [] if self._lost[cid] or cid in self._user_pins else self._release(cid)
 
     def _release(self, cid: Cid) -> list[Effect]:
+        self._forget(cid)
+        return [ReleaseBlob(cid)]
+
+    def _forget(self, cid: Cid) -> None:
         self._forget_size(cid)
         for table in (self._pins, self._lost, self._idle_until, self._provenance):
             table.pop(cid, None)
-        return [ReleaseBlob(cid)]
