@@ -45,8 +45,14 @@ class Damage:
         return self._repairs is not None and self._repairs.is_beyond_repair(cid)
 
     def cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cid | None:
-        """Return the damaged blob that has made a run fail, or None if it had another cause."""
+        """Return the damaged blob that has made a run fail, or None if it had another cause.
+
+        An earlier stage's output that cannot be fetched is merely missing, and is made again.
+        """
         cid = Cid(message.removeprefix("blob "))
+        producers = map(job.result_of, job.spec_of(number).takes)
+        if code != DAMAGED and any(row and row.output == cid for row in producers):
+            return None
         is_known = cid == job.watches[number].damaged or self.was_damaged(cid)
         return cid if code == DAMAGED or (code in INPUT_ERRORS and is_known) else None
 
