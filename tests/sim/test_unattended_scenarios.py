@@ -23,6 +23,7 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from sim.scenario.unused_keys import unused_key_warnings
 from sim.world import World
+from tests.stored_scenarios import violation_in
 
 PAIR = {
     **dict.fromkeys(("name", "question", "method", "expectation"), "pair"),
@@ -133,3 +134,18 @@ def test_the_seeds_draw_every_fault_and_read_back_as_they_were_written():
 @pytest.mark.parametrize("number", range(6))
 def test_every_invariant_holds_on_unattended_nodes(number: int):
     assert run_seed(UNATTENDED_FIRST_SEED + number).details == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    [
+        "letter-under-two-wrong-dates",
+        "letter-under-one-shared-wrong-date",
+        "cached-blob-after-a-restart",
+        "damaged-output-of-an-earlier-stage",
+        "report-from-before-a-jump",
+    ],
+)
+def test_every_invariant_holds_in_a_scenario_that_once_broke_one(name: str):
+    assert violation_in(name) == ""

@@ -377,11 +377,16 @@ class Health:
     def _hear(
         self, node: NodeId, report: HealthReport, sequence: int, issued_at: Instant, now: Instant
     ) -> None:
-        """Keep another node's report, with its dates corrected if its clock is seen to be wrong."""
+        """Keep another node's report, with its dates corrected if its clock is seen to be wrong.
+
+        A report that the correction would move further from the present was made before the jump.
+        """
         error = self._router.clocks.errors.get(node)
         if error is not None and node in self._links:
-            report = HealthReport(tuple(_shifted(each, error.ahead_ns) for each in report.problems))
-            issued_at = max(0, issued_at + error.ahead_ns)
+            by_ns = error.ahead_ns
+            if abs(issued_at + by_ns - now) < abs(issued_at - now):
+                report = HealthReport(tuple(_shifted(each, by_ns) for each in report.problems))
+                issued_at = max(0, issued_at + by_ns)
         elif all((each.code, each.about) != (CLOCK_WRONG, "") for each in report.problems):
             seen = self._others.seen_in(node, now)
             if any(each.code == CLOCK_WRONG and each.last_at < issued_at for each in seen):
