@@ -24,7 +24,7 @@ FOLDER = Path(__file__).parent
 RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
 
 FIRST_CHANGED = (1, "Started")
-"""The number and type of the first event to which today's node reacts differently.
+"""The number and type of the first event to which a node of an earlier revision reacted otherwise.
 
 A node stores its steady clock as it starts, which no earlier release did.
 """
@@ -42,7 +42,7 @@ def test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision(na
         result = replay_recording(data, verify)
     difference = result.difference
     changed = difference and (difference.number, difference.event.partition("(")[0])
-    assert changed == FIRST_CHANGED
+    assert changed == (None if result.header.revision == REVISION else FIRST_CHANGED)
     assert result.events == (difference.number - 1 if difference else recorded)
 
 
