@@ -31,7 +31,7 @@ class Started:
     blob_sizes: tuple[int, ...] | UnsetType = UNSET
     """The size in bytes of each of `blobs`, or UNSET in a recording of an earlier release."""
     released: tuple[Cid, ...] | UnsetType = UNSET
-    """Those of `blobs` that the store may evict, or UNSET if there are none."""
+    """The members of `blobs` that the store may evict, or UNSET if there are none."""
 
 
 @dataclass(frozen=True, slots=True)
