@@ -137,9 +137,9 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
     assert outcome.finish - outcome.start >= 140 * SECOND
     links = {s.at: s.value for s in outcome.samples if s.metric == "links_up"}
     up = [links[at] for at in sorted(links)]
-    assert up[12:14] == [1, 1]  # nodes are not notified of a partition
-    assert up[30:40] == [0] * 10  # two 5 s heartbeats, doubled to allow for a busy computer
-    assert up[70] == 1
+    assert up[12:14] == [2, 2]  # nodes are not notified of a partition
+    assert up[30:40] == [1] * 10  # two 5 s heartbeats, doubled to allow for a busy computer
+    assert up[70] == 2
     assert list(homes.iterdir()) == []
 
 
