@@ -7,24 +7,29 @@ from msgspec.structs import replace
 from meshd.apps.executor.contact_gaps import LongGaps
 from meshd.apps.executor.dispatch import Dispatcher
 from meshd.apps.executor.pool import ExecutorPool
-from tests.mutants.registry import mutant
+from sim.scenario.actions import MapCalls
+from tests.mutants.registry import mutant, only_with
 
 
+@only_with(MapCalls)
 @mutant("an idle worker keeps its slot although work waits for it", ExecutorPool, "_yield_slots")
 def idle_worker_stays(original):
     return lambda self, wanted, now: None
 
 
+@only_with(MapCalls)
 @mutant("a worker that holds state gives up its slot", ExecutorPool, "on_demand")
 def stateful_worker_yields(original):
     return lambda self, demand, now: original(self, replace(demand, idle=(*self.workers,)), now)
 
 
+@only_with(MapCalls)
 @mutant("a worker is kept through a gap that its stream cannot survive", LongGaps, "reason")
 def long_gap_ignored(original):
     return lambda self, node, now, ahead_ns: ""
 
 
+@only_with(MapCalls)
 @mutant("the calls of a lost worker are not retried", Dispatcher, "on_lost")
 def lost_calls_dropped(original):
     def on_lost(self, worker, now, **cause):

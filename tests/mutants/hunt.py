@@ -63,6 +63,8 @@ def hunt(name: str, seeds: range) -> Catch:
     chosen = select_seeds(first, len(seeds), versions=MUTANTS[name].versions)
     ordered = sorted(chosen, key=lambda seed: seed != last)
     drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
+    if action := MUTANTS[name].action:
+        drawn = (run for run in drawn if action in map(type, run.scenario.timeline))
     return _first_catch(name, drawn)
 
 

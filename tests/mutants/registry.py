@@ -28,6 +28,8 @@ class Mutant:
     """Whether the bug needs versions of the sky, so that its search skips all other seeds."""
     unattended: bool = False
     """Whether the bug needs the seeds with unattended nodes, among which its search then runs."""
+    action: type | None = None
+    """The action without which a scenario cannot show the bug, so that its search skips it."""
 
 
 MUTANTS: dict[str, Mutant] = {}
@@ -65,6 +67,17 @@ def mutant(
         return make
 
     return register
+
+
+def only_with(action: type) -> Any:
+    """Return a decorator, to stand above `mutant`, for a bug that needs one kind of action."""
+
+    def restrict(make: Make) -> Make:
+        name = make.__name__.replace("_", "-")
+        MUTANTS[name] = replace(MUTANTS[name], action=action)
+        return make
+
+    return restrict
 
 
 def together_with(owner: Any, name: str, replacement: Any) -> Any:
