@@ -8,29 +8,35 @@ from meshd.apps.executor.contact_gaps import LongGaps
 from meshd.apps.executor.dispatch import Dispatcher
 from meshd.apps.executor.pool import ExecutorPool
 from sim.scenario.actions import MapCalls
-from tests.mutants.registry import mutant, only_with
+from tests.mutants.registry import mutant
 
 
-@only_with(MapCalls)
-@mutant("an idle worker keeps its slot although work waits for it", ExecutorPool, "_yield_slots")
+@mutant(
+    "an idle worker keeps its slot although work waits for it",
+    ExecutorPool,
+    "_yield_slots",
+    action=MapCalls,
+)
 def idle_worker_stays(original):
     return lambda self, wanted, now: None
 
 
-@only_with(MapCalls)
-@mutant("a worker that holds state gives up its slot", ExecutorPool, "on_demand")
+@mutant("a worker that holds state gives up its slot", ExecutorPool, "on_demand", action=MapCalls)
 def stateful_worker_yields(original):
     return lambda self, demand, now: original(self, replace(demand, idle=(*self.workers,)), now)
 
 
-@only_with(MapCalls)
-@mutant("a worker is kept through a gap that its stream cannot survive", LongGaps, "reason")
+@mutant(
+    "a worker is kept through a gap that its stream cannot survive",
+    LongGaps,
+    "reason",
+    action=MapCalls,
+)
 def long_gap_ignored(original):
     return lambda self, node, now, ahead_ns: ""
 
 
-@only_with(MapCalls)
-@mutant("the calls of a lost worker are not retried", Dispatcher, "on_lost")
+@mutant("the calls of a lost worker are not retried", Dispatcher, "on_lost", action=MapCalls)
 def lost_calls_dropped(original):
     def on_lost(self, worker, now, **cause):
         self._workers.pop(worker, None)

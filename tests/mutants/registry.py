@@ -44,6 +44,7 @@ def mutant(
     order: bool = False,
     versions: bool = False,
     unattended: bool = False,
+    action: type | None = None,
 ) -> Any:
     """Return a decorator that registers a mutant of the attribute `name` of a class or module.
 
@@ -55,6 +56,7 @@ def mutant(
         order: Whether the bug shows only when traces under different hash seeds are compared.
         versions: Whether it shows only in the seeds whose sky changes, which are one in 48.
         unattended: Whether it shows only in the seeds from `UNATTENDED_FIRST_SEED` on.
+        action: The kind of action that a scenario needs in order to show it.
     """
 
     def register(make: Make) -> Make:
@@ -62,22 +64,18 @@ def mutant(
         home = getattr(owner, "__module__", None) or owner.__name__
         where = f"{home}:{getattr(owner, '__qualname__', '')}.{name}".replace(":.", ":")
         MUTANTS[key] = Mutant(
-            key, does, where, lambda: planted(owner, name, make), order, versions, unattended
+            key,
+            does,
+            where,
+            lambda: planted(owner, name, make),
+            order,
+            versions,
+            unattended,
+            action,
         )
         return make
 
     return register
-
-
-def only_with(action: type) -> Any:
-    """Return a decorator, to stand above `mutant`, for a bug that needs one kind of action."""
-
-    def restrict(make: Make) -> Make:
-        name = make.__name__.replace("_", "-")
-        MUTANTS[name] = replace(MUTANTS[name], action=action)
-        return make
-
-    return restrict
 
 
 def together_with(owner: Any, name: str, replacement: Any) -> Any:
