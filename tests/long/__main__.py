@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from sim.experiment import open_scenario
+from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.scenario.files import bundled_scenarios
 from tests.long.runner import Runner, Step
 from tests.odd_peers.scene import TYPES as ALTERED_TYPES
@@ -30,6 +31,9 @@ PRODUCT = ("meshd", "protocols", "sim", "pyproject.toml", "requirements.lock")
 
 SWARM_SEEDS = range(40, 140)
 """The seeds of the random scenarios. CI runs those below 40."""
+
+CLUSTER_SEEDS = range(CLUSTER_FIRST_SEED, CLUSTER_FIRST_SEED + 100)
+"""The seeds in which users compete for unequal nodes."""
 
 SEEDS_PER_STEP = 20
 
@@ -70,7 +74,7 @@ def _experiments(renews: bool) -> Iterator[Step]:
 
 
 def _random_scenarios() -> Iterator[Step]:
-    for first in SWARM_SEEDS[::SEEDS_PER_STEP]:
+    for first in (*SWARM_SEEDS[::SEEDS_PER_STEP], *CLUSTER_SEEDS[::SEEDS_PER_STEP]):
         seeds = ("--first-seed", str(first), "--seeds", str(SEEDS_PER_STEP), "--processes", "1")
         yield Step(f"swarm-{first}", (sys.executable, "-m", "sim.cli", "swarm", *seeds))
     unattended = ("swarm", "--unattended", "--seeds", "500", "--processes", "1")

@@ -11,6 +11,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,6 +34,16 @@ Beyond this number the oldest are forgotten.
 
 _UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node that has not finished it yet."""
+
+
+class AbsentHolder(NamedTuple):
+    """A node for which a row is kept from placement."""
+
+    node: NodeId
+    due_at: Instant
+    """The time by which its claim should have arrived, or 0 if that is not known yet."""
+    review_at: Instant
+    """The time at which `due_at` is predicted again, or `due_at` itself."""
 
 
 @dataclass(slots=True)
@@ -95,8 +106,8 @@ class ActiveJob:
     """The numbers of the rows for which the broker is currently choosing a node."""
     offered_ahead: set[int] = field(default_factory=set)
     """The numbers of the rows whose offers wait in custody for a contact."""
-    absent: dict[int, tuple[NodeId, Instant]] = field(default_factory=dict)
-    """The holder of each row before a restart, and when its claim is due (0 if not known yet)."""
+    absent: dict[int, AbsentHolder] = field(default_factory=dict)
+    """The node for which each row is held back, such as its holder before a restart."""
     count: Counter[Phase] = field(default_factory=Counter)
     """Number of rows in each phase."""
     stored: int = 0
@@ -421,9 +432,11 @@ class ActiveJob:
         self.claims_until = max(self.claims_until, until)
         self._stir()
 
-    def await_holder(self, number: int, holder: NodeId, due_at: Instant = 0) -> None:
-        """Hold a row back for the node that held it before a restart. See `absent`."""
-        self.absent[number] = (holder, due_at)
+    def await_holder(
+        self, number: int, holder: NodeId, due_at: Instant = 0, review_at: Instant | None = None
+    ) -> None:
+        """Hold a row back for the node that held it before a restart. See `AbsentHolder`."""
+        self.absent[number] = AbsentHolder(holder, due_at, min(due_at, review_at or due_at))
         self._stir()
 
     def stop_awaiting_holder(self, number: int) -> None:
@@ -617,7 +630,7 @@ class ActiveJob:
             return self.place_at
         if not self.allows(JobEvent.LEASE_GRANTED):
             return None
-        times = [due_at for _, due_at in self.absent.values()]
+        times = [holder.review_at for holder in self.absent.values()]
         first = min(times if self.place_at is None else [*times, self.place_at], default=None)
         return None if first is None else max(first, self.claims_until)
 

@@ -299,13 +299,18 @@ class LeaseGrants:
         """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
 
         Each waits until its holder's claim should have arrived, and is placed again only then.
+        That time is predicted again as for a lease, because a link that is down may come back.
         """
-        for shard, (node, due_at) in list(job.absent.items()):
-            is_slow = self._deadlines.thin_allowance_ns(node, now) > CLAIM_WINDOW_NS
-            if not due_at and (is_slow or self._loads.gaps.arrival(node, now)):
-                due_at = self._deadlines.renewal_due_at(node, LEASE_NS, now)
+        deadlines = self._deadlines
+        for shard, (node, due_at, review_at) in list(job.absent.items()):
+            is_slow = deadlines.thin_allowance_ns(node, now) > CLAIM_WINDOW_NS
+            is_new = not due_at and (is_slow or self._loads.gaps.arrival(node, now))
+            if is_new or review_at <= now < due_at:
+                expected_at = deadlines.renewal_due_at(node, LEASE_NS, now)
+                due_at = min(expected_at, due_at or expected_at)
+                review_at = deadlines.review_at(due_at, now)
             if due_at > now and shard in job.waiting:
-                job.await_holder(shard, node, due_at)
+                job.await_holder(shard, node, due_at, review_at)
             else:
                 job.stop_awaiting_holder(shard)
 
