@@ -115,7 +115,7 @@ class QuietGaps(Invariant):
             self._check_effect(host, effect, local_time)
         self._check_former_holder(host, local_time)
         if type(event) is LinkUp and host.id in self._gap_until:
-            self._gap_until[host.id] = local_time  # A standing link may end a gap early.
+            self._gap_until[host.id] = 0  # The gap is over, whatever any node's clock says.
         if type(event) in (TimerFired, LinkDown):
             self._track_gap(host, node, local_time)
         self._track_silent_nodes(step.now)

@@ -327,6 +327,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         "link-closed-while-meeting",
         "loss-report-behind-failed-commit",
         "link-state-lost-at-the-end",
+        "pass-with-unequal-clocks",
     ],
 )
 def test_no_invariant_fails_in_a_healthy_mesh(scenario):
