@@ -343,6 +343,12 @@ def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
 
 
 @pytest.mark.long
+def test_a_restarted_coordinator_stops_waiting_once_its_link_is_back():
+    """Guard against it expecting its holders' claims only at the next pass, minutes later."""
+    assert violation_in("coordinator-restarts-before-a-link") == ""
+
+
+@pytest.mark.long
 def test_a_removed_guardian_keeps_no_checkpoint():
     """Guard against it pinning one that was announced just before its removal."""
     assert violation_in("removed-guardian-checkpoint") == ""
