@@ -113,13 +113,20 @@ class JobSurvival:
         is_revoked = self._simulator.name_of(log.node) in self._simulator.revoked
         is_asked = log.is_cancel_requested or (is_revoked and view.row.code == REVOKED)
         is_restored = any(view.job in loss.stale_jobs for loss in self._simulator.disk_faults)
+        may_fail = is_restored and (is_asked or self._has_failed_alone(view))
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
-            or waive(self._reached, Waiver.RESTORED_JOB, is_asked and is_restored)
+            or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
             or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view))
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
+
+    def _has_failed_alone(self, view: JobView) -> bool:
+        """Return whether a job has failed for a missing blob at the only member of its group."""
+        return view.row.code == "blob-missing" and any(
+            list(raft_state_in(host.rows, view.job).voters) == [host.id] for host in self._remaining
+        )
 
     def _has_lost_input(self, view: JobView) -> bool:
         """Return whether a job has failed for a blob of its own that damage has taken for good."""

@@ -343,6 +343,12 @@ def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
 
 
 @pytest.mark.long
+def test_a_backup_from_before_the_guardians_may_fail_a_job_whose_files_are_gone():
+    """Guard against a false alarm: the manual lists this among the exceptions to the promises."""
+    assert violation_in("backup-from-before-the-guardians") == ""
+
+
+@pytest.mark.long
 def test_a_restarted_coordinator_stops_waiting_once_its_link_is_back():
     """Guard against it expecting its holders' claims only at the next pass, minutes later."""
     assert violation_in("coordinator-restarts-before-a-link") == ""
