@@ -191,11 +191,12 @@ def _twins(rng: Random, scope: FaultScope) -> list[Action]:
 def _revoked_model(revoked: list[str], rng: Random, scope: FaultScope) -> list[Action]:
     """Generate a model whose origin is revoked later, with a client.
 
-    With four replicas, some are on nodes that are not standbys.
+    With a replica on every other node, some are on nodes that are not standbys.
     """
     model = ServeModel(source=rng.choice(revoked), name="doomed", model_bytes=1_000, at="6s")
+    others = tuple(name for name in scope.names if name != model.source)
     return [
-        replace(model, replicas=rng.choice((1, 4))),
+        rng.choice((model, replace(model, replicas=len(others), on=others))),
         _slow_client(rng, scope, model.name, scope.begin_s),
     ]
 

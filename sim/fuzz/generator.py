@@ -29,7 +29,7 @@ from sim.faults.registry import (
 from sim.fuzz.applications import application_actions
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
-from sim.fuzz.overload import with_overload, with_thin_links
+from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
@@ -70,6 +70,9 @@ MESH_ERROR_S = 10
 
 OVERLOAD_SHARE = 1 / 12
 """Probability that a mesh other than a fleet has slow links and overload (overload.py)."""
+
+BURST_SHARE = 0.15
+"""Share of the overloaded seeds in which one flow sends 21 MB at once."""
 
 THIN_SHARE = 3 / 4
 """Probability that such a mesh also has thin links, if it has explicit contacts."""
@@ -219,6 +222,8 @@ def _loaded(seed: int, scenario: Scenario, mesh: RandomTopology, faults: Counter
     scenario = with_overload(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S), faults)
     if rng.random() < THIN_SHARE:
         scenario = with_thin_links(rng, scenario, FAULTS_END_S, faults)
+    if rng.random() < BURST_SHARE:
+        scenario = with_burst(scenario)
     return replace(scenario, method=_method(mesh, faults))
 
 

@@ -36,6 +36,7 @@ from sim.scenario.actions import (
     Submit,
     Wipe,
 )
+from sim.scenario.schedule import HOLDER
 from sim.scenario.schema import NodeRules
 
 LASTING_FAULTS = ("permanent loss", "lost disk", "revocation", "late joiner", "drain")
@@ -101,6 +102,7 @@ class LastingFaults:
             "blank guardian": (0.04, self._blank_guardian),
             "lone submission": (0.08, self._lone_submission),
             "changed input": (0.08, self._changed_input),
+            "lost input": (0.04, self._lost_input),
             "colliding ids": (0.10, self._colliding_ids),
             "lost sink": (0.05, self._lost_sink),
             "wiped sink": (0.05, self._wiped_sink),
@@ -299,6 +301,15 @@ class LastingFaults:
         self._add("pause", Pause(nodes=others, lasting=_seconds(rng, 6.5, 8)), frozen_s)
         crash = Kill(nodes=(origin,), lasting=_seconds(rng, 1, 20))
         self._add("crash", crash, frozen_s + rng.uniform(7, 13))
+
+    def _lost_input(self, rng: Random) -> None:
+        """Crash the node that runs a second stage, and that probably holds its input too."""
+        origin = rng.choice(self._scope.names)
+        at_s = self._time_s(rng, before_s=40)
+        self._add("drain", Drain(nodes=(origin,), lasting="12s"), at_s - 1)
+        job = self._submit(rng, "two stages", at_s, source=origin, estimate_s=6.0)
+        self.jobs[-1] = replace(job, stages=2)
+        self._add("crash of a holder", Kill(nodes=HOLDER), at_s + rng.uniform(8, 11))
 
     def _colliding_ids(self, rng: Random) -> None:
         """Submit two different jobs with one id at two nodes, while the first is still running."""

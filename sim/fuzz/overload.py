@@ -65,6 +65,13 @@ def with_overload(
     return replace(_slowed(rng, scenario, rate_bps), packets=(*scenario.packets, *flows))
 
 
+def with_burst(scenario: Scenario) -> Scenario:
+    """Make the last flow a burst that is larger than the send queue of a link."""
+    *others, flow = scenario.packets
+    burst = replace(flow, count=110, rate_hz=1_000.0, size_bytes=190_000, lifetime="5s")
+    return replace(scenario, packets=(*others, burst))
+
+
 def _slowed(rng: Random, scenario: Scenario, rate_bps: float) -> Scenario:
     """Give every link the rate `rate_bps` in one direction, and often more in the other."""
     if not scenario.members:

@@ -89,7 +89,11 @@ class PassScenario:
             liveness=Liveness(f"{busy_s}s", f"{end_s - busy_s}s"),
             sample_every=f"{end_s}s",
         )
-        return self._with_errors(scenario, self._errors) if self._errors else scenario
+        if self._errors:
+            return self._with_errors(scenario, self._errors)
+        if rng.random() < 0.25:
+            return self._with_returning_holder(scenario, end_s)
+        return scenario
 
     def _with_errors(self, scenario: Scenario, rng: Random) -> Scenario:
         """Add a `[truth]`, and make the satellites' work more likely to meet its errors.
@@ -111,6 +115,31 @@ class PassScenario:
         is_drained = rng.random() < 0.5 and not has_calls
         drains = (Drain(nodes=self._stations, at="5s"),) if is_drained else ()
         return replace(scenario, truth=truth, jobs=jobs, timeline=(*scenario.timeline, *drains))
+
+    def _with_returning_holder(self, scenario: Scenario, end_s: int) -> Scenario:
+        """Replace the jobs and faults by one job whose satellite misses the next two passes.
+
+        The satellite is given up, and then it returns with its result. In half of the cases the job
+        has two stages, and a station has run the first again by then, with another output.
+        """
+        firsts = {sat: passes[0] for sat, passes in self._passes.items()}
+        sat = max(firsts, key=lambda each: firsts[each][2] - firsts[each][1])
+        station, begin, finish = firsts[sat]
+        work_s = round(max(1.2 * (finish - begin), 10.0), 1)  # It ends just after the pass.
+        job = replace(scenario.jobs[0], source=station, sink=station, on=(sat, station))
+        job = replace(job, shards=1, estimate_s=work_s, at=format_seconds(begin + 10))
+        drain = Drain(nodes=(station,), at="5s")
+        if self._rng.random() < 0.5:
+            job = replace(job, shards=2, gather=True, varying=True, estimate_s=work_s / 3)
+            back_s = begin + 3 * self._orbit_s
+            drain = replace(drain, lasting=format_seconds(back_s - 10 - work_s * 5 / 6))
+        at = format_seconds(finish + 1)
+        lasting = format_seconds(3 * self._orbit_s - finish - 2)
+        cuts = [Cut(between=(each, sat), at=at, lasting=lasting) for each in self._stations]
+        self.faults = Counter({"pointing loss": len(cuts)})
+        busy_s = ERROR_ORBITS * self._orbit_s
+        liveness = Liveness(f"{busy_s}s", f"{end_s - busy_s}s")
+        return replace(scenario, jobs=(job,), timeline=(*cuts, drain), liveness=liveness)
 
     def _contacts(self, until_s: int) -> tuple[ContactWindow, ...]:
         """Return the passes, and the link of a third station, whose gaps a guardian may have."""

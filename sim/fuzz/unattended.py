@@ -95,7 +95,8 @@ class UnattendedNodes:
             hardware=(*(scenario.hardware or ()), *tables) or UNSET,
             timeline=(*scenario.timeline, *timeline),
         )
-        return self._with_renewal(scenario) if scenario.node.operators else scenario
+        scenario = self._with_renewal(scenario) if scenario.node.operators else scenario
+        return _with_large_results(scenario) if rng.random() < 0.15 else scenario
 
     def _at(self) -> str:
         return format_seconds(self._rng.uniform(self._scope.begin_s, self._scope.finish_s))
@@ -173,3 +174,12 @@ class UnattendedNodes:
             node=replace(scenario.node, certificate_lifetime=format_seconds(ends_s)),
             timeline=(*scenario.timeline, first, again),
         )
+
+
+def _with_large_results(scenario: Scenario) -> Scenario:
+    """Make each result as large as the largest file, so that a small disk has no room for some."""
+    timeline = (
+        replace(action, output_bytes=FILE_SIZES[-1]) if isinstance(action, Standing) else action
+        for action in scenario.timeline
+    )
+    return replace(scenario, timeline=tuple(timeline))

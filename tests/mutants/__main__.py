@@ -30,7 +30,7 @@ def main() -> int:
         hunts = {name: pool.submit(_searcher(options), name) for name in names}
         for name, future in hunts.items():
             catch = future.result()
-            if catch.by and not options.stored:
+            if catch.by and not options.stored and not options.first:
                 remember(name, catch.by.seed)
             if options.shrink:
                 catch = pool.submit(shrunk, catch).result()

@@ -6,6 +6,7 @@ Any module of this folder may register mutants. The folder `scenarios` holds a s
 from __future__ import annotations
 
 import importlib
+import itertools
 import json
 import multiprocessing
 import os
@@ -16,10 +17,9 @@ from pathlib import Path
 
 import msgspec
 
-from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.generator import generate_scenario
 from sim.fuzz.seed_run import SeedResult
 from sim.fuzz.shrinker import Shrinker
-from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from tests.mutants.registry import MUTANTS
 from tests.stored_scenarios import StoredScenario
 
@@ -56,16 +56,22 @@ class Catch:
 def hunt(name: str, seeds: range) -> Catch:
     """Run the swarm's scenario of each seed with the named mutant planted, until one fails.
 
-    The seed that caught the mutant last time goes first, which usually saves all other runs.
+    The seed that caught the mutant last time goes first, which usually saves all other runs. It is
+    left out if the search does not begin at the first seed.
+
+    Raises:
+        AssertionError: If a newly found seed fails without the mutant too.
     """
-    last = last_catches().get(name)
-    first = seeds.start + UNATTENDED_FIRST_SEED * MUTANTS[name].unattended
-    chosen = select_seeds(first, len(seeds), versions=MUTANTS[name].versions)
-    ordered = sorted(chosen, key=lambda seed: seed != last)
+    last = None if seeds.start else last_catches().get(name)
+    chosen = MUTANTS[name].among.seeds(seeds.start, len(seeds))
+    others = (seed for seed in chosen if seed != last)
+    ordered = others if last is None else itertools.chain([last], others)
     drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
-    if action := MUTANTS[name].action:
-        drawn = (run for run in drawn if action in map(type, run.scenario.timeline))
-    return _first_catch(name, drawn)
+    catch = _first_catch(name, drawn)
+    if catch.by and catch.by.seed != last:
+        violation = catch.by.run().details
+        assert not violation, f"seed {catch.by.seed} also fails without {name}: {violation}"
+    return catch
 
 
 def last_catches() -> dict[str, int]:

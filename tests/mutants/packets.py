@@ -17,6 +17,7 @@ from meshd.routing.router import Router
 from protocols.priority import Priority
 from protocols.types import HOUR, SECOND
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import OVERLOADS, WRONG_PLANS
 
 
 @mutant("custody ends when a packet is sent, not when it is accepted", Forwarder, "_route")
@@ -49,7 +50,12 @@ def expiry_ignored(original):
     return route
 
 
-@mutant("a packet expires by the clock of its holder, however wrong", clock_offsets, "translated")
+@mutant(
+    "a packet expires by the clock of its holder, however wrong",
+    clock_offsets,
+    "translated",
+    among=WRONG_PLANS,
+)
 def clock_offset_ignored(original):
     return lambda packet, ahead_ns: packet
 
@@ -116,7 +122,7 @@ def no_priorities(original):
     return frame
 
 
-@mutant("the send window to a neighbour is unlimited", Lane, "is_full")
+@mutant("the send window to a neighbour is unlimited", Lane, "is_full", among=OVERLOADS)
 def no_flight_bound(original):
     return lambda self, size_bytes: False
 

@@ -15,9 +15,15 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.raft import RaftNode
 from protocols.types import HOUR, SECOND
 from tests.mutants.registry import mutant, together_with
+from tests.mutants.seed_kinds import FLEETS, MISSED_PASSES, WRONG_PASSES
 
 
-@mutant("a dial that outlasts a short pass counts as a failure", Neighbours, "_on_dial_failed")
+@mutant(
+    "a dial that outlasts a short pass counts as a failure",
+    Neighbours,
+    "_on_dial_failed",
+    among=FLEETS,
+)
 def short_pass_taken_for_failure(original):
     def on_dial_failed(self, node, code, message, now):
         self._is_due = lambda node, since, now: True
@@ -29,24 +35,29 @@ def short_pass_taken_for_failure(original):
 
 
 @together_with(LeaseDeadlines, "may_be_held_up", lambda *_: False)
-@mutant("a lease expires although its renewal waits for a pass", LeaseDeadlines, "renewal_due_at")
+@mutant(
+    "a lease expires although its renewal waits for a pass",
+    LeaseDeadlines,
+    "renewal_due_at",
+    among=FLEETS,
+)
 def lease_expires_in_gap(original):
     return lambda self, node, patience_ns, now: min(
         original(self, node, patience_ns, now), now + HOUR // 6
     )
 
 
-@mutant("a holder keeps renewing its leases during a gap", Renewals, "gap_ends_at")
+@mutant("a holder keeps renewing its leases during a gap", Renewals, "gap_ends_at", among=FLEETS)
 def renewals_into_gap(original):
     return lambda self, node, now: None
 
 
-@mutant("a job's messages expire before the next pass", Gaps, "outlast")
+@mutant("a job's messages expire before the next pass", Gaps, "outlast", among=FLEETS)
 def messages_expire_in_gap(original):
     return lambda self, effect, now: effect
 
 
-@mutant("the last seconds of a gap are taken for contact", Gaps, "arrival")
+@mutant("the last seconds of a gap are taken for contact", Gaps, "arrival", among=FLEETS)
 def gap_ends_early(original):
     def arrival(self, node, now):
         at = original(self, node, now)
@@ -55,48 +66,79 @@ def gap_ends_early(original):
     return arrival
 
 
-@mutant("a follower starts an election during a predicted gap", RaftNode, "_leader_excused_until")
+@mutant(
+    "a follower starts an election during a predicted gap",
+    RaftNode,
+    "_leader_excused_until",
+    among=FLEETS,
+)
 def election_in_gap(original):
     return lambda self, now: 0
 
 
 @together_with(replicas, "STEADY", Tolerance(24 * HOUR))
-@mutant("a job is guarded by nodes behind gaps of hours", replicator, "stays_in_contact")
+@mutant(
+    "a job is guarded by nodes behind gaps of hours", replicator, "stays_in_contact", among=FLEETS
+)
 def guardians_behind_gaps(original):
     return lambda router, me, node, ends_at, now: True
 
 
-@mutant("a pass is judged at its first failed dial", Passes, "is_pass")
+@mutant("a pass is judged at its first failed dial", Passes, "is_pass", among=WRONG_PASSES)
 def pass_judged_at_once(original):
     return lambda self, node, now: False
 
 
-@mutant("a node is declared dead after one missed pass", membership, "MISSED_PASSES_MAX")
+@mutant(
+    "a node is declared dead after one missed pass",
+    membership,
+    "MISSED_PASSES_MAX",
+    among=WRONG_PASSES,
+)
 def dead_after_one_pass(original):
     return 1
 
 
-@mutant("a lease expires although a pass has held up its renewal", LeaseDeadlines, "may_be_held_up")
+@mutant(
+    "a lease expires although a pass has held up its renewal",
+    LeaseDeadlines,
+    "may_be_held_up",
+    among=WRONG_PASSES,
+)
 def overdue_lease_expires(original):
     return lambda *_: False
 
 
-@mutant("a job's messages expire if their pass is late", gaps, "PASS_TOLERANCE_NS")
+@mutant(
+    "a job's messages expire if their pass is late", gaps, "PASS_TOLERANCE_NS", among=WRONG_PASSES
+)
 def messages_expire_before_late_pass(original):
     return 0
 
 
-@mutant("a link that outlasts its pass is never closed", Neighbours, "_is_covered")
+@mutant(
+    "a link that outlasts its pass is never closed", Neighbours, "_is_covered", among=WRONG_PASSES
+)
 def late_link_never_closes(original):
     return lambda self, link, now: original(self, link, now) or link.link not in self._contact_ends
 
 
-@mutant("a holder that is lost behind a gap is told to stop", Leases, "_give_up_on_holder")
+@mutant(
+    "a holder that is lost behind a gap is told to stop",
+    Leases,
+    "_give_up_on_holder",
+    among=MISSED_PASSES,
+)
 def absent_holder_released(original):
     return lambda self, job, shard, code, now: self.reclaim(job, shard, code, now)
 
 
-@mutant("a returning holder's run is adopted although its inputs changed", Leases, "_on_return")
+@mutant(
+    "a returning holder's run is adopted although its inputs changed",
+    Leases,
+    "_on_return",
+    among=MISSED_PASSES,
+)
 def adopted_with_old_inputs(original):
     def on_return(self, job, node, claim, now):
         former = job.watches[claim.shard].former

@@ -11,6 +11,8 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
+from tests.mutants.seed_kinds import ANY_SEEDS, SeedKind
+
 Make: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
@@ -24,12 +26,8 @@ class Mutant:
     plant: Callable[[], AbstractContextManager[None]]
     order: bool = False
     """Whether the bug is nondeterminism, found only by comparing traces across hash seeds."""
-    versions: bool = False
-    """Whether the bug needs versions of the sky, so that its search skips all other seeds."""
-    unattended: bool = False
-    """Whether the bug needs the seeds with unattended nodes, among which its search then runs."""
-    action: type | None = None
-    """The action without which a scenario cannot show the bug, so that its search skips it."""
+    among: SeedKind = ANY_SEEDS
+    """The seeds whose scenarios can show the bug. Its search skips all others."""
 
 
 MUTANTS: dict[str, Mutant] = {}
@@ -37,14 +35,7 @@ MUTANTS: dict[str, Mutant] = {}
 
 
 def mutant(
-    does: str,
-    owner: Any,
-    name: str,
-    *,
-    order: bool = False,
-    versions: bool = False,
-    unattended: bool = False,
-    action: type | None = None,
+    does: str, owner: Any, name: str, *, order: bool = False, among: SeedKind = ANY_SEEDS
 ) -> Any:
     """Return a decorator that registers a mutant of the attribute `name` of a class or module.
 
@@ -54,25 +45,14 @@ def mutant(
     Args:
         does: A description of the bug, for the report.
         order: Whether the bug shows only when traces under different hash seeds are compared.
-        versions: Whether it shows only in the seeds whose sky changes, which are one in 48.
-        unattended: Whether it shows only in the seeds from `UNATTENDED_FIRST_SEED` on.
-        action: The kind of action that a scenario needs in order to show it.
+        among: The seeds whose scenarios can show it.
     """
 
     def register(make: Make) -> Make:
         key = make.__name__.replace("_", "-")
         home = getattr(owner, "__module__", None) or owner.__name__
         where = f"{home}:{getattr(owner, '__qualname__', '')}.{name}".replace(":.", ":")
-        MUTANTS[key] = Mutant(
-            key,
-            does,
-            where,
-            lambda: planted(owner, name, make),
-            order,
-            versions,
-            unattended,
-            action,
-        )
+        MUTANTS[key] = Mutant(key, does, where, lambda: planted(owner, name, make), order, among)
         return make
 
     return register

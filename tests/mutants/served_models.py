@@ -15,6 +15,7 @@ from meshd.network.streams.admission import Admission
 from meshd.network.streams.connection import Connection
 from meshd.scheduler.power.solar_supply import SolarSupply
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import REVOCATIONS, STOPPED_MODELS
 
 
 @mutant("a stream's segments are read in the order of arrival", Connection, "_on_bytes")
@@ -87,7 +88,12 @@ def cache_miss_ignored(original):
     return cache_for
 
 
-@mutant("an origin that returns ignores its model's tombstone", ControllerGroup, "on_state")
+@mutant(
+    "an origin that returns ignores its model's tombstone",
+    ControllerGroup,
+    "on_state",
+    among=STOPPED_MODELS,
+)
 def tombstone_ignored(original):
     def on_state(self, node, state):
         is_ignored = state.term.is_stopped and self._me == self.term.origin
@@ -115,12 +121,17 @@ def loser_not_told(original):
     return lambda self, term, reason: original(self, term, "")
 
 
-@mutant("a restart forgets the tombstones of models", Tombstones, "restore")
+@mutant("a restart forgets the tombstones of models", Tombstones, "restore", among=STOPPED_MODELS)
 def tombstones_forgotten(original):
     return lambda self, saved: None
 
 
-@mutant("a standby that has taken over ignores a stop", ControllerGroup, "on_state")
+@mutant(
+    "a standby that has taken over ignores a stop",
+    ControllerGroup,
+    "on_state",
+    among=STOPPED_MODELS,
+)
 def stop_lost_in_partition(original):
     def on_state(self, node, state):
         is_ignored = state.term.is_stopped and self.is_controller and self._me != self.term.origin
@@ -129,12 +140,22 @@ def stop_lost_in_partition(original):
     return on_state
 
 
-@mutant("standbys keep the model of a revoked origin", ControllerGroups, "_is_origin_revoked")
+@mutant(
+    "standbys keep the model of a revoked origin",
+    ControllerGroups,
+    "_is_origin_revoked",
+    among=REVOCATIONS,
+)
 def revoked_origin_ignored(original):
     return lambda self, group: False
 
 
-@mutant("replicas outlive their controller's revocation", ReplicaHost, "_unload_revoked")
+@mutant(
+    "replicas outlive their controller's revocation",
+    ReplicaHost,
+    "_unload_revoked",
+    among=REVOCATIONS,
+)
 def revoked_replica_stays(original):
     return lambda self: None
 

@@ -8,37 +8,43 @@ from meshd.scheduler.placement import slots
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import CLUSTERS
 
 
-@mutant("a wide shard takes only one slot", SlotSchedule, "occupied_by")
+@mutant("a wide shard takes only one slot", SlotSchedule, "occupied_by", among=CLUSTERS)
 def cores_ignored(original):
     return lambda self, declared: original(self, Size(1, declared.memory_mb))
 
 
-@mutant("a shard reserves no memory", SlotSchedule, "occupied_by")
+@mutant("a shard reserves no memory", SlotSchedule, "occupied_by", among=CLUSTERS)
 def memory_ignored(original):
     return lambda self, declared: original(self, Size(declared.slots))
 
 
-@mutant("a node starts its shards without regard to priority", slots, "_urgency")
+@mutant("a node starts its shards without regard to priority", slots, "_urgency", among=CLUSTERS)
 def priority_ignored(original):
     return lambda task: original(task)[1:]
 
 
-@mutant("any shard that fits may overtake a wide one", SlotSchedule, "_backfill")
+@mutant("any shard that fits may overtake a wide one", SlotSchedule, "_backfill", among=CLUSTERS)
 def backfill_delays(original):
     return lambda self, head, ready, now: [
         key for key in ready if self._waiting[key].size.fits_in(self.room)
     ]
 
 
-@mutant("a shard that makes way counts as failed", Leases, "_on_declined")
+@mutant("a shard that makes way counts as failed", Leases, "_on_declined", among=CLUSTERS)
 def making_way_costs_a_retry(original):
     return lambda self, job, node, decline, now: self._on_failed(
         job, decline.shard, decline.code, "", now
     )
 
 
-@mutant("the files of a run that was not delivered stay published", Publications, "_was_kept")
+@mutant(
+    "the files of a run that was not delivered stay published",
+    Publications,
+    "_was_kept",
+    among=CLUSTERS,
+)
 def outputs_never_withdrawn(original):
     return lambda self, outputs: True

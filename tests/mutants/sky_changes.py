@@ -12,9 +12,10 @@ from meshd.network.sky.versions import SkyVersions
 from meshd.orbits.sky import versions
 from protocols.types import HOUR
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import VERSIONS
 
 
-@mutant("a node orders competing versions by their arrival", SkyVersions, "_update", versions=True)
+@mutant("a node orders competing versions by their arrival", SkyVersions, "_update", among=VERSIONS)
 def versions_in_order_of_arrival(original):
     def update(self, now):
         arrivals = vars(self).setdefault("arrivals", {})
@@ -37,13 +38,13 @@ def versions_in_order_of_arrival(original):
     "pending versions apply together with one that is due",
     versions,
     "changes_in_effect",
-    versions=True,
+    among=VERSIONS,
 )
 def pending_version_used(original):
     return lambda held, at: original(held, at + HOUR)
 
 
-@mutant("a node forgets its versions when it restarts", SkyVersions, "_start", versions=True)
+@mutant("a node forgets its versions when it restarts", SkyVersions, "_start", among=VERSIONS)
 def versions_not_restored(original):
     def start(self, started, now):
         self._newest = {}
@@ -52,7 +53,7 @@ def versions_not_restored(original):
     return start
 
 
-@mutant("any certified author may change any site", authority, "may_change", versions=True)
+@mutant("any certified author may change any site", authority, "may_change", among=VERSIONS)
 def any_author_changes_the_sky(original):
     return lambda operator, only_site, site, policy: True
 
@@ -61,7 +62,7 @@ def any_author_changes_the_sky(original):
     "a node does not fetch a version that is in effect already",
     SkyVersions,
     "_fetch",
-    versions=True,
+    among=VERSIONS,
 )
 def late_version_not_fetched(original):
     def fetch(self, incomplete, now):

@@ -1,0 +1,66 @@
+"""The kinds of seeds among which the search for a planted bug runs.
+
+A bug in a rare feature would otherwise use up its search on seeds that cannot show it.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
+from sim.scenario.actions import Cut, MapCalls, Revoke, Serve, StopModel
+
+
+@dataclass(frozen=True, slots=True)
+class SeedKind:
+    """A selection of the swarm's seeds. The flags are those of `meshsim swarm`."""
+
+    first: int = 0
+    passes: bool = False
+    truth: bool = False
+    overload: bool = False
+    versions: bool = False
+    action: type | None = None
+    """The kind of action that the scenario's timeline must have."""
+
+    def seeds(self, offset: int, count: int) -> Iterator[int]:
+        """Yield `count` seeds of this kind, from `offset` after its first seed on."""
+        return itertools.islice(filter(self._has_action, self._flagged(offset)), count)
+
+    def _flagged(self, offset: int) -> Iterator[int]:
+        seed = self.first + offset
+        while True:
+            [seed] = select_seeds(
+                seed,
+                1,
+                passes=self.passes,
+                truth=self.truth,
+                overload=self.overload,
+                versions=self.versions,
+            )
+            yield seed
+            seed += 1
+
+    def _has_action(self, seed: int) -> bool:
+        if self.action is None:
+            return True
+        return self.action in map(type, generate_scenario(seed).scenario.timeline)
+
+
+ANY_SEEDS = SeedKind()
+CLUSTERS = SeedKind(first=CLUSTER_FIRST_SEED)
+EXECUTORS = SeedKind(action=MapCalls)
+FLEETS = SeedKind(passes=True)
+MISSED_PASSES = SeedKind(passes=True, action=Cut)
+OVERLOADS = SeedKind(overload=True)
+REVOCATIONS = SeedKind(action=Revoke)
+SERVICES = SeedKind(action=Serve)
+STOPPED_MODELS = SeedKind(action=StopModel)
+UNATTENDED = SeedKind(first=UNATTENDED_FIRST_SEED)
+VERSIONS = SeedKind(versions=True)
+WRONG_PASSES = SeedKind(passes=True, truth=True)
+WRONG_PLANS = SeedKind(truth=True)
