@@ -31,10 +31,10 @@ from meshd.core import (
     PayloadOffered,
     RollCallModelled,
     ServiceWanted,
-    Started,
     StatementAccepted,
 )
 from meshd.core.commits import split_commit
+from meshd.network.blobs.disk_effects import started_with
 from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
@@ -241,7 +241,7 @@ class LazyWorld(World):
         self._observe_queues(host, node)
         host.incarnation += 1
         self._count_whole(host)
-        started = Started(tuple(sorted(host.rows.items())), host.blobs.cids(), (host.address,))
+        started = started_with(tuple(sorted(host.rows.items())), host.blobs, (host.address,))
         self.trace.add_event(self.now, host.index, started)
         effects = self._catch_up(host, started) + self._catch_up_on_links(host, node)
         host.disk.apply(split_commit(effects)[0])
