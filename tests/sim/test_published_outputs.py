@@ -168,6 +168,22 @@ def test_outputs_displace_older_files_but_never_each_other(limited, code):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("outage_s", [10, 300])
+def test_a_maker_that_is_cut_off_waits_for_a_second_holder_and_runs_nothing_again(outage_s):
+    world = mesh()
+    world.cut_off(["a"])
+    world.run_for(5 * SECOND)
+    job = submit(world, "a", publish_copies=2)
+    world.run_for(outage_s * SECOND)
+    assert world.job(job).row.status is JobStatus.RUNNING and holders(world) == {}
+    world.heal()
+    world.run_for(2 * MINUTE)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    assert [row.epoch for row in world.job(job).rows] == [1]
+    assert sorted(holders(world).values()) == [[FIRST_COPY], [SECOND_COPY]]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_gone_at_start", [False, True])
 @pytest.mark.parametrize("lost", [FIRST_COPY, SECOND_COPY])
 def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_start):

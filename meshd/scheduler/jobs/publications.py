@@ -121,6 +121,10 @@ class _Made:
     """The nodes that keep no second copy, each with the reason."""
     is_published: bool = False
 
+    def forget_second(self) -> None:
+        self.second = None
+        self.copied_pages = 0
+
 
 @dataclass(slots=True)
 class _Copy:
@@ -255,7 +259,7 @@ class Publications:
         guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
         kept_at = shard.offer.ends_at + DOUBT_NS
         if made.second is not None and self._router.directory.is_gone(made.second):
-            self._give_up_on_second(made, "holder-gone")
+            made.forget_second()
         effects: list[Effect] = []
         code = "ok"
         message = "" if made.is_published else self._lack_of_room(made.outputs, made.files)
@@ -268,8 +272,10 @@ class Publications:
                     made.outputs, made.copied_pages, guardians, made.made_at, kept_at, page
                 )
                 return [self._send(made.second, request, now)]
+            if not made.refusals and self._possible_holders():
+                return []  # They are all out of reach. The coordinator will ask again.
             code = "no-second-holder"
-            reasons = ", ".join(sorted({*made.refusals.values()})) or "none of 0.5.0 is in reach"
+            reasons = ", ".join(sorted({*made.refusals.values()})) or "none of 0.5.0 is known"
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
             made.is_published = True
@@ -296,6 +302,11 @@ class Publications:
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
 
+    def _possible_holders(self) -> list[NodeId]:
+        """Return the other known nodes whose release can keep a second copy."""
+        members = self._router.directory.members.items()
+        return [node for node, each in members if node != self._me and V5 in each.presence.features]
+
     def _second_holder(self, made: _Made, sink: NodeId | None, now: Instant) -> NodeId | None:
         """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
 
@@ -308,12 +319,12 @@ class Publications:
             return router.geometry.is_satellite(directory.site(node))
 
         ranks = []
-        for node, member in directory.members.items():
-            is_out = node == self._me or node in made.refusals or directory.is_gone(node)
-            if is_out or V5 not in member.presence.features:
+        for node in self._possible_holders():
+            if node in made.refusals or directory.is_gone(node):
                 continue
             if path := router.predict(self._me, node, now):
-                is_idle = member.presence.idle is not None and not member.presence.idle.slots
+                idle = directory.members[node].presence.idle
+                is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
                 ranks.append((is_across, is_idle, node == sink, path.arrive, node))
         return min(ranks)[-1] if ranks else None
@@ -324,15 +335,10 @@ class Publications:
             if (made.outputs, made.second, made.copied_pages) == answered:
                 made.copied_pages += 1
                 if copied.code != "ok":
-                    self._give_up_on_second(made, copied.code)
+                    made.refusals[source] = copied.code
+                    made.forget_second()
                 return self._proceed(made, 2, now)
         return []
-
-    def _give_up_on_second(self, made: _Made, code: str) -> None:
-        assert made.second is not None
-        made.refusals[made.second] = code
-        made.second = None
-        made.copied_pages = 0
 
     # --- the node of the second copy ------------------------------------------------------------
 
