@@ -15,6 +15,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.network.forwarding.handshake import REFUSED
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -88,7 +89,7 @@ class DetectorAccuracy(Invariant):
 
     def _ended(self, host: Host, link: LinkId, code: str, now: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
-        if ended is not None and not self._ends[host.id]:
+        if ended is not None and not self._ends[host.id] and code != REFUSED:  # It carried no news.
             self._alone[host.id] = (now, now)
         if ended is not None and code not in PLANNED:
             self.on_link_failed(host.id, ended[0], now)

@@ -422,3 +422,10 @@ def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardian
 def test_a_hello_in_flight_at_the_end_of_a_contact_does_not_prolong_it():
     """Guard against packets that are sent on a link whose handshake ended after its contact."""
     assert violation_in("handshake-after-the-contact") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_refused_link_does_not_end_the_isolation_of_a_revoked_node():
+    """Guard against a false alarm: no refutation can reach a node whose links are refused."""
+    assert violation_in("revoked-node-alone") == ""
