@@ -179,7 +179,8 @@ class JobSurvival:
         """Check that each output of a completed job is published by one of the nodes that made it.
 
         A file does not count as a second one while its node still asks whether to withdraw it. A
-        file may be missing only if some node has lost its disk.
+        file may be missing only if some node has lost its disk. It may appear twice if the job has
+        lost a sink, and so has run its shards again.
         """
         spec = view.row.spec
         prefix = f"{spec.publish}/{view.row.retry_of or view.job}/"
@@ -193,7 +194,10 @@ class JobSurvival:
         for name, files in settled.items():
             is_once = sum(file.copy == FIRST_COPY for file in files) <= 1
             is_same = len({file.cid for file in files}) <= 1
-            require(is_once and is_same, "a published output appears once", name, files)
+            is_fair = (is_once and is_same) or waive(
+                self._reached, Waiver.LOST_RESULTS, bool(view.row.sinks)
+            )
+            require(is_fair, "a published output appears once", name, files)
         if not self._simulator.disk_faults and not self._gone:
             is_whole = len(names) == len(view.result_shards)
             require(is_whole, "a published output appears", view.job, sorted(names))

@@ -429,3 +429,10 @@ def test_a_hello_in_flight_at_the_end_of_a_contact_does_not_prolong_it():
 def test_a_refused_link_does_not_end_the_isolation_of_a_revoked_node():
     """Guard against a false alarm: no refutation can reach a node whose links are refused."""
     assert violation_in("revoked-node-alone") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_job_that_loses_its_sink_may_publish_an_output_on_two_nodes():
+    """Guard against a false alarm: the manual lists this among the outcomes of publishing."""
+    assert violation_in("published-again-for-a-new-sink") == ""
