@@ -17,7 +17,7 @@ from protocols.jobspec import JobSpec
 from protocols.types import Cid, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
-from sim.engine.modelled_shards import expected_file_output
+from sim.engine.modelled_shards import FILTER, expected_file_output
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.liveness import living_hosts
@@ -106,8 +106,9 @@ class StandingOutcomes(Invariant):
                 if origin is None or not duty.tasks:
                     continue
                 is_lost = not self._forgetful.isdisjoint((host.id, origin.id))
+                is_full = _is_full(host) or not _has_room_for_result(host, duty.row.order.spec)
                 is_fair = (
-                    waive(self.reached, Waiver.FULL_DISK, _is_full(host) and bool(duty.waiting))
+                    waive(self.reached, Waiver.FULL_DISK, is_full and bool(duty.waiting))
                     or waive(self.reached, Waiver.FULL_DISK, _is_full(origin))
                     or waive(self.reached, Waiver.LOST_RESULTS, is_lost and bool(duty.missing))
                     or self._has_lost_program(host, origin, duty.program)
@@ -155,3 +156,12 @@ def _check_taken(host: Host, published: FilePublished, step: Step) -> None:
 def _is_full(host: Host) -> bool:
     """Return whether what a node must keep leaves less room than is reserved for work."""
     return host.blobs.ledger.fill > STORE_SHARE_MAX
+
+
+def _has_room_for_result(host: Host, spec: JobSpec) -> bool:
+    """Return whether one result of a standing job fits beside what a node must keep."""
+    command = spec.shards[0].command
+    ledger = host.blobs.ledger
+    if command[:1] != (FILTER,) or not ledger.bytes_max:
+        return True
+    return ledger.bytes_pinned + ledger.space_for(int(command[1])) <= ledger.bytes_max

@@ -436,3 +436,10 @@ def test_a_refused_link_does_not_end_the_isolation_of_a_revoked_node():
 def test_a_job_that_loses_its_sink_may_publish_an_output_on_two_nodes():
     """Guard against a false alarm: the manual lists this among the outcomes of publishing."""
     assert violation_in("published-again-for-a-new-sink") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_files_may_wait_while_their_result_is_larger_than_the_rest_of_the_store():
+    """Guard against a false alarm: the store is under 90% full, but has no room for a result."""
+    assert violation_in("result-larger-than-the-rest") == ""
