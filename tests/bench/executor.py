@@ -34,7 +34,7 @@ ARRAY_CALLS = 1_000
 """Number of calls that use the array."""
 
 ROWS = {
-    "singly": (f"{AT_ONCE:,} tiny calls, submitted singly (calls per second)", "{:,.0f}"),
+    "singly": (f"{AT_ONCE:,} tiny calls in a plain map (calls per second)", "{:,.0f}"),
     **{f"batch_{size}": (f"the same in batches of {size:,}", "{:,.0f}") for size in BATCHES},
     "arrays": ("the same, with each batch's results in an array", "{:,.0f}"),
     "in_turn": ("one call after another (calls per second)", "{:,.0f}"),
