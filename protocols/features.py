@@ -112,6 +112,9 @@ V5_FEATURES = frozenset(
 )
 """The features of the job fields that release 0.5.0 added, for which `V5` stands."""
 
+V6 = "v6"
+"""Feature of a node of release 0.6.0 or later."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -180,6 +183,7 @@ NODE_FEATURES = (
     JOBS_3,
     V4,
     V5,
+    V6,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 
