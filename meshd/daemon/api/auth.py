@@ -8,23 +8,26 @@ bound to a client's id.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias, get_args
 
 import biscuit_auth
+import msgspec
 
 from meshd.host.adapters.address import public_key_of
+from protocols.bounds import CAPABILITY_CHARS_MAX
 from protocols.errors import InputError, MeshError
-from protocols.jobspec import PlacementSpec, RegionSpec
+from protocols.jobspec import DEFAULT_PRIORITY, Kind, PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 
-Permission: TypeAlias = Literal["submit", "put", "read", "manage", "infer"]
+Permission: TypeAlias = Literal["submit", "put", "read", "manage", "infer", "work"]
 """An operation that a capability can allow.
 
 `submit` and `put` let a libp2p client submit jobs and upload blobs. On the control API, `read`
 allows GET requests, `manage` allows all other requests, and `infer` allows only the
-OpenAI-compatible routes.
+OpenAI-compatible routes. `work` lets a user start work, and see and end only their own.
 """
 
 WORK: tuple[Permission, ...] = ("submit", "put")
@@ -42,6 +45,18 @@ FACTS_MAX = 256
 
 ITERATIONS_MAX = 32
 """Maximum number of Datalog iterations that evaluating a capability may take."""
+
+_LABEL = re.compile(r"\w([\w .@+-]{0,62}[\w.])?")
+"""Pattern of the name that a token carries for people, such as a login or a mail address."""
+
+_ID = re.compile(r"[0-9a-f]{16}")
+"""Pattern of the id of a token or of a user."""
+
+_EXPIRY = re.compile(r"^check if time\(\$t\), \$t < ([0-9T:-]{19}Z);$", re.MULTILINE)
+"""Pattern of the check with which a token expires, as the Biscuit library prints it."""
+
+_NO_WORK = 'operation("put") or starts_work(false)'
+"""The Datalog condition that exempts a request from the bounds on work."""
 
 _SUNLIT_SHAPE = "(outside the Earth's shadow)"
 """The text by which a capability refers to the region `sunlit`."""
@@ -75,11 +90,19 @@ class CapabilityBounds:
     kinds: tuple[str, ...] = ()
     """The kinds of job that may be submitted, such as "wasm"."""
     slots: int | None = None
-    """Maximum number of unfinished shards across all jobs submitted with the capability."""
+    """Maximum number of slots that all unfinished work of the capability may need at one daemon."""
     client: NodeId | None = None
     """Peer id of the only client that may use the capability."""
     regions: tuple[tuple[str, RegionSpec], ...] = ()
     """The regions, each with its name, of which a job must ask for one with no larger radius."""
+    priority_max: int | None = None
+    """The highest priority that work may have."""
+
+    @property
+    def limits_work(self) -> bool:
+        """Whether any of the restrictions concerns the work that the capability starts."""
+        has_limit = self.slots is not None or self.priority_max is not None
+        return has_limit or bool(self.kinds or self.regions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,35 +114,61 @@ class AccessRequest:
     client: NodeId
     """The client's libp2p peer id; empty over HTTP, where clients are anonymous."""
     kind: str = ""
-    """The kind of the job being submitted; empty for other operations."""
+    """The kind of one stage of the work being started; empty if the request starts no work."""
     placement: PlacementSpec | None = None
     """The placement constraints of the job being submitted; None for other operations."""
+    priority: int = DEFAULT_PRIORITY
+    """The priority of the work being started."""
 
 
-def grant(seed: bytes, bounds: CapabilityBounds, operations: tuple[Permission, ...] = WORK) -> str:
+def grant(
+    seed: bytes,
+    bounds: CapabilityBounds,
+    operations: tuple[Permission, ...] = WORK,
+    *,
+    label: str = "",
+    user: str = "",
+) -> str:
     """Create a capability and return it as a base64 token.
 
     Args:
         seed: The operator's Ed25519 private key, which signs the token.
         bounds: The restrictions to place on the capability.
         operations: The operations that the capability allows.
+        label: The name that listings show for the token's user.
+        user: The id of the user of an earlier token, whose work this token is to own too.
+
+    Raises:
+        InputError: "bad-bound" if a restriction cannot be enforced, or "usage" if the label or the
+            user is malformed.
     """
-    code, parameters = _checks(bounds)
-    rights = "".join(f'right("{operation}");' for operation in operations)
-    builder = biscuits.BiscuitBuilder(rights + code, parameters)
-    key = biscuits.PrivateKey.from_bytes(seed, _ALGORITHM)
-    return str(builder.build(key).to_base64())
+    if label and (not _LABEL.fullmatch(label) or _ID.fullmatch(label)):
+        form = "use up to 64 letters, digits, spaces and . _ @ + - that do not form an id"
+        raise InputError("usage", f"{label!r} is not a valid name for a token: {form}")
+    if user and not _ID.fullmatch(user):
+        message = f"{user!r} is not the id of a user, which has 16 hexadecimal digits"
+        raise InputError("usage", f"{message}; meshd operator show lists them")
+    _check_enforceable(bounds, frozenset(operations))
+    builder = biscuits.BiscuitBuilder(*_checks(bounds, frozenset(operations)))
+    facts = [*(("right", each) for each in operations), ("label", label), ("user", user)]
+    for predicate, value in facts:
+        if value:
+            builder.add_code(predicate + "({value});", {"value": value})
+    return _encoded(builder.build(biscuits.PrivateKey.from_bytes(seed, _ALGORITHM)))
 
 
 def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
     """Return a copy of a capability with further restrictions. No private key is needed.
 
     Raises:
-        InputError: "bad-capability" if the token is malformed or was not signed by `operator`.
+        InputError: "bad-capability" if the token is malformed or was not signed by `operator`, or
+            "bad-bound" if a restriction cannot be enforced.
     """
     try:
         known = biscuits.Biscuit.from_base64(token, _public(operator))
-        return str(known.append(biscuits.BlockBuilder(*_checks(bounds))).to_base64())
+        rights = frozenset(_facts(known.block_source(0), "right"))
+        _check_enforceable(bounds, rights)
+        return _encoded(known.append(biscuits.BlockBuilder(*_checks(bounds, rights))))
     except _FAULTS as error:
         raise InputError("bad-capability", f"this is not a valid capability: {error}") from None
 
@@ -132,12 +181,28 @@ class Capability:
     """Identifier shared by the original token and all tokens attenuated from it."""
     operator: NodeId
     """Id of the operator that signed the token."""
-    _token: Any
+    rights: frozenset[str]
+    """The permissions that the operator has granted."""
+    label: str
+    """The name that listings show for the token's user, or "" if it has none."""
+    user: str
+    """The id of the token's user. It is the token's own id, unless it succeeds another token."""
+    _token: Any = field(repr=False)
 
     @property
     def id(self) -> str:
         """A short form of `name`, by which the usage ledger refers to the capability."""
         return self.name[:16]
+
+    @property
+    def until(self) -> Instant | None:
+        """The time at which this copy of the token expires, or None if it never does."""
+        return _expiry("\n".join(map(self._token.block_source, range(self._token.block_count()))))
+
+    @property
+    def issued_until(self) -> Instant | None:
+        """The time at which the original token expires, and so all copies, or None for never."""
+        return _expiry(self._token.block_source(0))
 
     @classmethod
     def read(cls, token: str, operators: tuple[NodeId, ...]) -> Capability:
@@ -155,7 +220,11 @@ class Capability:
                 biscuit = biscuits.Biscuit.from_base64(token, _public(operator))
             except _FAULTS:
                 continue
-            return cls(str(biscuit.revocation_ids[0]), operator, biscuit)
+            name = str(biscuit.revocation_ids[0])
+            source = biscuit.block_source(0)  # Any holder can add facts to the later blocks.
+            label = next(filter(_LABEL.fullmatch, _facts(source, "label")), "")
+            user = next(filter(_ID.fullmatch, _facts(source, "user")), name[:16])
+            return cls(name, operator, frozenset(_facts(source, "right")), label, user, biscuit)
         message = "this capability is not signed by an operator that this node trusts"
         raise MeshError("bad-capability", message)
 
@@ -164,8 +233,8 @@ class Capability:
 
         Args:
             request: The operation that the client wants to perform.
-            shards: Number of unfinished shards that the capability would have if the request were
-                allowed.
+            shards: Number of slots that the capability's unfinished work would need if the request
+                were allowed.
             now: The current time, for the expiry check.
 
         Raises:
@@ -174,13 +243,16 @@ class Capability:
         """
         code = (
             "operation({operation}); client({client}); kind({kind}); shards({shards}); time({now});"
-            "checks_regions(true); allow if operation($o), right($o);"
+            "priority({priority}); starts_work({starts_work}); checks_regions(true);"
+            "allow if operation($o), right($o);"
         )
         parameters = {
             "operation": request.operation,
             "client": request.client,
             "kind": request.kind,
             "shards": shards,
+            "priority": request.priority,
+            "starts_work": bool(request.kind),
             "now": _date(now),
         }
         try:
@@ -195,38 +267,101 @@ class Capability:
             builder.set_limits(limits)
             builder.build(self._token).authorize()
         except _FAULTS as error:
-            message = f"the capability does not allow this: {error}"
-            if "checks_regions" in message:
-                message += "; a job must ask for one of these regions, with no larger radius"
+            reasons = _explain(str(error), request, shards) or str(error)
+            message = f"the capability does not allow this: {reasons}"
             raise MeshError("capability-refused", message) from None
+
+
+def _explain(failure: str, request: AccessRequest, shards: int) -> str:
+    """Put the failed checks in an error of the Biscuit library into words, or return ""."""
+    reasons = []
+    if dates := re.findall(r"\$t < ([0-9T:-]+Z)", failure):
+        return f"it expired at {min(dates)}; ask the operator for a new one"
+    if clients := re.findall(r'client\("(\w+)"\)', failure):
+        reasons.append(f"only the libp2p client {clients[0]} may use it")
+    if kinds := re.findall(r"kind\(\$k\), .([^.]*).\.contains", failure):
+        reasons.append(f"every stage of its work must be of the kind {kinds[0]}")
+    if limits := re.findall(r"\$n <= (\d{1,19})", failure):
+        reasons.append(
+            f"its unfinished work would need {shards:,} slots, and its limit is "
+            f"{min(map(int, limits)):,}; ask for fewer, or wait for other work to end"
+        )
+    if limits := re.findall(r"\$p <= (\d)", failure):
+        reasons.append(f"its highest priority is {min(limits)}, and this has {request.priority}")
+    if regions := re.findall(r'"([^"]*)"\.ends_with\(\$shape\), \$radius_m <= (\d{1,19})', failure):
+        allowed = ", ".join(f"{name} within {int(radius) / 1000:g} km" for name, radius in regions)
+        rule = "a job must ask for one of these regions, with no larger radius"
+        reasons.append(f"it is for {allowed}; {rule}")
+    return "; ".join(reasons)
+
+
+def _facts(source: str, predicate: str) -> list[str]:
+    """Return the values of the facts with one string, such as `right("put")`, in a block."""
+    return re.findall(rf'^{predicate}\("([^"]*)"\);$', source, re.MULTILINE)
+
+
+def _expiry(source: str) -> Instant | None:
+    """Return the earliest time at which a check in some blocks ends a token, or None."""
+    dates = msgspec.convert(_EXPIRY.findall(source), list[datetime])
+    return min((int(date.timestamp()) * SECOND for date in dates), default=None)
+
+
+def _check_enforceable(bounds: CapabilityBounds, rights: frozenset[str]) -> None:
+    """Raise "bad-bound" for a restriction that no daemon could apply to these permissions."""
+    if unknown := sorted(set(bounds.kinds) - set(get_args(Kind))):
+        fault = f"{unknown[0]!r} is not a kind of job; the kinds are {', '.join(get_args(Kind))}"
+    elif bounds.priority_max is not None and not 0 <= bounds.priority_max <= 9:
+        fault = f"{bounds.priority_max} is not a priority; give a number from 0 to 9"
+    elif bounds.slots is not None and not 0 <= bounds.slots < 1 << 63:
+        fault = f"{bounds.slots} is not a possible number of slots; omit --slots for no limit"
+    elif bounds.client is not None and not rights <= set(WORK):
+        fault = "a client of the control API has no peer id, so omit --client for this token"
+    elif bounds.limits_work and rights.isdisjoint(("submit", "work", "manage")):
+        fault = "this token starts no work, so omit --kind, --slots, --region and --max-priority"
+    else:
+        return
+    raise InputError("bad-bound", fault)
+
+
+def _encoded(biscuit: Any) -> str:
+    """Return a token in base64, or raise "bad-bound" if no request could carry it."""
+    token = str(biscuit.to_base64())
+    if len(token) > CAPABILITY_CHARS_MAX:
+        message = f"the token would be longer than {CAPABILITY_CHARS_MAX:,} characters"
+        raise InputError("bad-bound", f"{message}; issue a new one with fewer bounds")
+    return token
 
 
 def _public(operator: NodeId) -> Any:
     return biscuits.PublicKey.from_bytes(public_key_of(operator), _ALGORITHM)
 
 
-def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
+def _checks(bounds: CapabilityBounds, rights: frozenset[str]) -> tuple[str, dict[str, Any]]:
     """Translate restrictions into Datalog checks and their parameters.
 
-    Blob uploads are exempt from the restrictions on job kinds, slots and regions. A check fails if
-    the daemon does not supply its facts, so a release that predates it refuses the token.
+    A check fails if the daemon does not supply its facts, so a release that predates it refuses the
+    token.
     """
-    code = ""
+    # The control API of release 0.5.0 counts no slots, so it must refuse such a token altogether.
+    code = "check if starts_work($any);" if bounds.limits_work and "manage" in rights else ""
     parameters = dict[str, Any]()
     if bounds.until is not None:
         code += "check if time($t), $t < {until};"
         parameters["until"] = _date(bounds.until)
     if bounds.kinds:
-        code += 'check if operation("put") or kind($k), {kinds}.contains($k);'
+        code += f"check if {_NO_WORK} or kind($k), {{kinds}}.contains($k);"
         parameters["kinds"] = set(bounds.kinds)
     if bounds.slots is not None:
-        code += 'check if operation("put") or shards($n), $n <= {slots};'
+        code += f"check if {_NO_WORK} or shards($n), $n <= {{slots}};"
         parameters["slots"] = bounds.slots
+    if bounds.priority_max is not None:
+        code += f"check if {_NO_WORK} or priority($p), $p <= {{priority}};"
+        parameters["priority"] = bounds.priority_max
     if bounds.client is not None:
         code += "check if client({client});"
         parameters["client"] = str(bounds.client)
     if bounds.regions:
-        code += 'check if checks_regions(true), operation("put")'
+        code += f"check if checks_regions(true), {_NO_WORK}"
         for number, (name, region) in enumerate(bounds.regions):
             # The name is there for people who read the token or a refusal.
             code += f" or region($shape, $radius_m), {{region{number}}}.ends_with($shape), "

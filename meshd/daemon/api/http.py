@@ -48,6 +48,7 @@ T = TypeVar("T")
 _STATUS: dict[str, int] = {
     "no-capability": 401,
     "bad-capability": 401,
+    "capability-revoked": 401,
     "capability-refused": 403,
     "foreign-origin": 403,
     "sandboxed": 403,

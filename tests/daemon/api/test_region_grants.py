@@ -72,10 +72,11 @@ def test_a_holder_can_remove_regions_but_not_add_any() -> None:
     assert code(forged.to_base64(), submitting(None)) == "capability-refused"
 
 
-def test_uploads_are_allowed_but_the_control_api_is_not() -> None:
+def test_only_requests_that_start_work_need_the_region() -> None:
     token = grant(SEED, limited_to("europe"), ("put", "manage"))
     assert code(token, AccessRequest("put", CLIENT)) == "ok"
-    assert code(token, AccessRequest("manage", CLIENT)) == "capability-refused"
+    assert code(token, AccessRequest("manage", CLIENT)) == "ok"
+    assert code(token, AccessRequest("manage", CLIENT, "wasm")) == "capability-refused"
 
 
 @pytest.mark.parametrize("operation", ["submit", "put"])
