@@ -1,7 +1,8 @@
 """Certificates, with which an operator vouches for a node's identity, site and roles.
 
 An operator is identified by an Ed25519 key, whose id has the same form as a node id. It revokes
-certificates by publishing a `Revocations` statement through gossip.
+certificates by publishing a `Revocations` statement through gossip, and an access token by
+publishing a `TokenRevocation`.
 """
 
 from __future__ import annotations
@@ -67,6 +68,19 @@ class Revocations(msgspec.Struct, frozen=True, array_like=True, tag="revocations
     """
 
     serials: Annotated[tuple[Count, ...], Meta(max_length=REVOKED_MAX)]
+
+
+class TokenRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked-token"):
+    """An operator's statement that an access token and its narrowed copies are no longer valid.
+
+    On the wire, the tag is followed by a slash and the token's id. Earlier releases therefore carry
+    one statement for each token.
+    """
+
+    token: Annotated[str, Meta(min_length=16, max_length=16)]
+    """The token's id: the first 16 hex digits of the revocation id of its first Biscuit block."""
+    until: Nanoseconds
+    """The time at which the token expires anyway."""
 
 
 _decode = msgspec.msgpack.Decoder(Certificate).decode

@@ -32,7 +32,7 @@ from protocols.bounds import (
     Slots,
     Text,
 )
-from protocols.certificate import Revocations, SignedCertificate
+from protocols.certificate import Revocations, SignedCertificate, TokenRevocation
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
@@ -266,6 +266,7 @@ Body: TypeAlias = (
     | SkyManifest
     | SkyHoldings
     | HealthReport
+    | TokenRevocation
 )
 """The content of any gossip statement that this release understands."""
 
@@ -282,8 +283,12 @@ KINDS: dict[type, str] = {
     SkyManifest: "sky",
     SkyHoldings: "sky-held",
     HealthReport: "health",
+    TokenRevocation: "revoked-token",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
+
+_WITH_SUBJECT: dict[str, type] = {KINDS[body]: body for body in (OutageSchedule, TokenRevocation)}
+"""The types of the bodies whose wire tag also names their subject, by the tag's first part."""
 
 
 class UnknownBody(msgspec.Struct, frozen=True, array_like=True):
@@ -300,13 +305,15 @@ def kind_of(body: Body | UnknownBody) -> str:
 
     A newer statement replaces an older one with the same author and kind. An `Orbit` has a separate
     kind for each satellite, so that one author can publish elements for many. Likewise, an
-    `OutageSchedule` has one for each node.
+    `OutageSchedule` has one for each node, and a `TokenRevocation` for each token.
     """
     if isinstance(body, UnknownBody):
         return body.kind
     kind = KINDS[type(body)]
     if isinstance(body, OutageSchedule):
         return f"{kind}/{body.node}"
+    if isinstance(body, TokenRevocation):
+        return f"{kind}/{body.token}"
     return f"{kind}/{body.satellite}" if isinstance(body, Orbit) else kind
 
 
@@ -361,7 +368,7 @@ def sign(statement: Statement, signer: Signer) -> Record:
     elif isinstance(statement.body, SuspicionReport):
         peers = [each if each.passes else (each.peer, each.epoch) for each in statement.body.peers]
         statement = msgspec.structs.replace(statement, body=(KINDS[SuspicionReport], peers))
-    elif isinstance(statement.body, OutageSchedule):
+    elif isinstance(statement.body, OutageSchedule | TokenRevocation):
         tagged = (kind_of(statement.body), *msgspec.structs.astuple(statement.body))
         statement = msgspec.structs.replace(statement, body=tagged)
     data = msgspec.msgpack.encode(statement)
@@ -384,24 +391,26 @@ def read(record: Record) -> Statement:
         kind = head.body.kind.partition("/")[0]
         if kind not in KINDS.values():
             return head
-        if kind == KINDS[OutageSchedule]:
-            return _read_schedule(record, head)
+        if kind in _WITH_SUBJECT:
+            return _read_with_subject(record, head)
         raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
-    if isinstance(statement.body, OutageSchedule):
-        return _read_schedule(record, read_head(record))
+    if isinstance(statement.body, OutageSchedule | TokenRevocation):
+        return _read_with_subject(record, read_head(record))
     return statement
 
 
-def _read_schedule(record: Record, head: CarriedStatement) -> Statement:
-    """Decode an outage schedule, whose wire tag must name the node that it is about."""
+def _read_with_subject(record: Record, head: CarriedStatement) -> Statement:
+    """Decode a statement whose wire tag must name the node or the token that it is about."""
+    kind = head.body.kind.partition("/")[0]
     try:
         _, *fields = msgspec.msgpack.decode(record.statement)[4]
-        tagged = [KINDS[OutageSchedule], *fields]
-        body = msgspec.convert(tagged, OutageSchedule, builtin_types=(bytes,))
+        body: Body = msgspec.convert([kind, *fields], _WITH_SUBJECT[kind], builtin_types=(bytes,))
     except MALFORMED as error:
         raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
     if kind_of(body) != head.body.kind:
-        raise ProtocolError("bad-record", "the tag of an outage schedule does not name its node")
+        raise ProtocolError(
+            "bad-record", f"the tag of a statement does not name its subject: {kind}"
+        )
     return Statement(head.author, head.sequence, head.issued_at, head.ttl_ns, body)
 
 

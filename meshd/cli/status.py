@@ -139,6 +139,8 @@ def _trust(trust: dict[str, Any]) -> str:
     certificate = trust["certificate"]
     count = sum(map(len, trust["revoked"].values()))
     revoked = f"; {format_count(count, 'certificate')} revoked" if count else ""
+    if tokens := sum(map(len, trust.get("revoked_tokens", {}).values())):
+        revoked += f"; {format_count(tokens, 'token')} revoked"
     return (
         f"{operators}; certified (serial {certificate['serial']}) "
         f"until {certificate['not_after']}{revoked}"

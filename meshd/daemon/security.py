@@ -148,7 +148,7 @@ def check_api_access(context: DaemonContext, token: str, operation: Permission) 
     current_submitter.set(Submitter("api", capability.id))
 
 
-def trust_status(trust: Trust) -> TrustStatus:
+def trust_status(trust: Trust, now: Instant) -> TrustStatus:
     """Summarise a node's trusted operators, own certificate and known revocations."""
     policy = trust.policy
     shown = None
@@ -171,6 +171,7 @@ def trust_status(trust: Trust) -> TrustStatus:
         allow=list(policy.allow),
         certificate=shown,
         revoked={operator: list(serials) for operator, serials in trust.revoked.items()},
+        revoked_tokens=trust.revoked_tokens.unexpired(now),
     )
 
 

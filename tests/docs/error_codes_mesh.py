@@ -160,6 +160,14 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A job tried to use the control socket of the daemon that runs it.",
             "Give the job a capability for `--api`, or start the daemon with `--sandbox off`.",
         ),
+        "bad-bound": (
+            "A restriction of a capability is invalid, or could not be enforced.",
+            "Correct or leave out the option that the message names.",
+        ),
+        "capability-revoked": (
+            "The operator has revoked the capability, or the one from which it was narrowed.",
+            "Ask the operator for a new one.",
+        ),
         "capability-refused": (
             "The capability does not allow this request, or has expired.",
             "Ask the operator for one with more rights.",
@@ -324,6 +332,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "renewals-full": (
             "The daemon holds as many renewals as it can.",
             "Renew the other nodes at another daemon.",
+        ),
+        "stale-revocations": (
+            "The mesh has a later list of revoked certificates, so this one is not in force.",
+            "Revoke from the latest copy of the operator's folder.",
         ),
         "revocations-full": (
             "The operator's revocation list is full.",

@@ -22,6 +22,7 @@ from meshd.core import (
 )
 from meshd.core.trust.certificates import invalid_reason, renews, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.orbits.sky.element_schedule import AHEAD_MAX_NS, TICK_NS, elements_of, epoch_error
 from meshd.orbits.sky.elements import check_elements
 from protocols.certificate import (
@@ -29,6 +30,7 @@ from protocols.certificate import (
     Certificate,
     Revocations,
     SignedCertificate,
+    TokenRevocation,
     decode_certificate,
 )
 from protocols.errors import MeshError, ProtocolError
@@ -97,6 +99,7 @@ class Trust:
         self.policy = policy
         self._verifier = verifier
         self._revoked: dict[NodeId, frozenset[int]] = {}
+        self.revoked_tokens = RevokedTokens()
         self._certificates: dict[NodeId, Certificate] = {}
         """The latest certificate of each node, which was valid when the node presented it."""
         self._excluded: dict[NodeId, str] = {}
@@ -172,6 +175,10 @@ class Trust:
         known = self._certificates.get(node)
         return known is not None and self.has_revoked(known)
 
+    def is_token_revoked(self, operator: NodeId, token: str) -> bool:
+        """Return whether an operator has revoked the access token with the id `token`."""
+        return (operator, token) in self.revoked_tokens
+
     def certificate_seen(self, node: NodeId) -> Certificate | None:
         """Return a node's known certificate, or the expired one for which it was just refused."""
         refused = self._last_expired
@@ -199,12 +206,8 @@ class Trust:
         if self.policy.open:
             return []
         match event:
-            case StatementAccepted(author=author, body=Revocations(serials=serials)):
-                self._revoked[author] = frozenset(serials)
-                return self._review(now)
-            case StatementAccepted(author=author, body=Presence(certificate=sealed)):
-                if sealed is not None and author != self._me:
-                    self._remember(author, decode_certificate(sealed))
+            case StatementAccepted():
+                return self._on_statement(event, now)
             case RosterLoaded(roster=roster):
                 for node, member in roster.members.items():
                     if member.presence.certificate is not None:
@@ -218,6 +221,20 @@ class Trust:
                 return self._review(now)
             case TimerFired():
                 return self._review(now)
+            case _:
+                pass
+        return []
+
+    def _on_statement(self, event: StatementAccepted, now: Instant) -> list[Effect]:
+        match event:
+            case StatementAccepted(author=author, body=Revocations(serials=serials)):
+                self._revoked[author] = frozenset(serials)
+                return self._review(now)
+            case StatementAccepted(author=author, body=TokenRevocation() as revocation):
+                self.revoked_tokens.add(author, revocation)
+            case StatementAccepted(author=author, body=Presence(certificate=sealed)):
+                if sealed is not None and author != self._me:
+                    self._remember(author, decode_certificate(sealed))
             case _:
                 pass
         return []
@@ -321,7 +338,7 @@ class Trust:
             self.sky_authority(author, body.certificate, statement.issued_at)
         elif isinstance(body, OutageSchedule):
             self.check_schedule(author, body, now)
-        elif isinstance(body, Revocations):
+        elif isinstance(body, Revocations | TokenRevocation):
             if not self.policy.trusts(author):
                 raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
         elif self.policy.open or (

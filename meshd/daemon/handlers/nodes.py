@@ -99,7 +99,7 @@ class NodesApi:
             membership=self._member_counts(now),
             plan=self._plan(),
             lattice=self._lattice(now),
-            trust=trust_status(node.trust),
+            trust=trust_status(node.trust, now),
             emulate_light=config.emulate_light,
             slots=config.slots,
             memory_mb=node.config.work.memory_mb,

@@ -16,7 +16,7 @@ from meshd.daemon.api.schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.address import validate_address
 from protocols.bounds import RECORDS_MAX
-from protocols.certificate import Revocations
+from protocols.certificate import Revocations, TokenRevocation
 from protocols.errors import InputError, MeshError
 from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
@@ -24,6 +24,9 @@ from protocols.sky import SkyManifest
 
 ANSWER_S = 10.0
 """Timeout for the node's gossip state to include the records that a client has loaded."""
+
+_LOADABLE = (Revocations, TokenRevocation, Orbit, SkyManifest, OutageSchedule)
+"""The kinds of statement that a client may load."""
 
 _record = msgspec.msgpack.Decoder(Record)
 
@@ -42,22 +45,43 @@ class RecordsApi:
         Raises:
             InputError: "bad-record" if a record is malformed or of the wrong kind, or
                 "records-full" if the request has too many.
-            MeshError: The code with which any node would reject one of the records, or "time-out"
-                if the node does not apply them in time.
+            MeshError: The code with which any node would reject one of the records, "time-out"
+                if the node does not apply them in time, or "stale-revocations".
         """
         count = len(request.records)
         if count > RECORDS_MAX:
             raise InputError("records-full", f"{count} records; at most {RECORDS_MAX} at once")
         entries = [self._checked(data) for data in request.records]
         await self._driver.submit(RecordsLoaded(tuple(entry.record for entry in entries)))
-        sequence = self._node.gossip.sequence
 
         def held() -> bool:
-            return all(sequence(entry.tag) >= entry.statement.sequence for entry in entries)
+            return all(map(self._is_held, entries))
 
         if not await self._driver.wait_until(held, ANSWER_S):
             raise MeshError("time-out", f"the records were not applied within {ANSWER_S:g} s")
+        for entry in entries:
+            self._require_in_force(entry)
         return RecordsAnswer(taken=count)
+
+    def _is_held(self, entry: StatementEntry) -> bool:
+        """Return whether the node has a statement, or one that supersedes it."""
+        statement = entry.statement
+        if isinstance(statement.body, TokenRevocation):
+            return self._node.trust.revoked_tokens.covers(statement.author, statement.body)
+        return self._node.gossip.sequence(entry.tag) >= statement.sequence
+
+    def _require_in_force(self, entry: StatementEntry) -> None:
+        """Raise "stale-revocations" if a list has lost to one that revokes other certificates."""
+        statement = entry.statement
+        if not isinstance(statement.body, Revocations):
+            return
+        if set(statement.body.serials) - set(self._node.trust.revoked.get(statement.author, ())):
+            message = (
+                f"the revocation is not in force: its list has the number {statement.sequence}, "
+                f"but the mesh already has list {self._node.gossip.sequence(entry.tag)}; "
+                "revoke from the latest copy of the operator's folder"
+            )
+            raise MeshError("stale-revocations", message)
 
     def _checked(self, data: bytes) -> StatementEntry:
         """Decode a record and verify its kind, its signature and its author's authority."""
@@ -65,7 +89,7 @@ class RecordsApi:
             entry = decode_entry(_record.decode(data))
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
-        if not isinstance(entry.statement.body, Revocations | Orbit | SkyManifest | OutageSchedule):
+        if not isinstance(entry.statement.body, _LOADABLE):
             message = "only revocations, changes of the sky and outage schedules can be loaded"
             raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)

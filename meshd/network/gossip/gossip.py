@@ -54,7 +54,7 @@ from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
-from protocols.certificate import Revocations
+from protocols.certificate import Revocations, TokenRevocation
 from protocols.errors import ProtocolError
 from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
@@ -113,7 +113,15 @@ _OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManif
 _LATE_OWN = (SkyHoldings, HealthReport)
 """The kinds of its own statements that a node must not push to release 0.1.0 on a new link."""
 
-_NEED_CARRY = (UnknownBody, OutageSchedule, Bookings, PassReport, SkyManifest, *_LATE_OWN)
+_NEED_CARRY = (
+    UnknownBody,
+    OutageSchedule,
+    Bookings,
+    PassReport,
+    SkyManifest,
+    TokenRevocation,
+    *_LATE_OWN,
+)
 """The kinds of statement that release 0.1.0 does not know."""
 
 
@@ -539,6 +547,10 @@ class Gossip:
         statement = entry.statement
         if self._is_restoring and isinstance(statement.body, Revocations | SkyManifest):
             return None  # This node has once accepted their dates, and its clock may be wrong.
+        if isinstance(statement.body, TokenRevocation) and entry.expired(now):
+            # This node's clock may be wrong, so it keeps a tombstone, which it does not spread.
+            is_known = self._trust.revoked_tokens.covers(statement.author, statement.body)
+            return [] if is_known or self._refusal(statement, now) else self._on_stored(entry, now)
         if statement.issued_at <= now + FUTURE_MAX_NS:
             return [] if entry.expired(now) else None
         if statement.issued_at > now + FUTURE_MAX_NS + REFUSED_NS:
@@ -609,6 +621,8 @@ class Gossip:
                 effects += self._accept(via, waiting, now, hops)
         elif isinstance(body, SkyManifest):
             self._manifests.tags[entry.tag] = None
+        elif isinstance(body, TokenRevocation):
+            self._rows += self._saved.evict_tombstones(self._trust.revoked_tokens, now)
         elif isinstance(body, Revocations) and self._manifests.tags:
             for revoked in self._manifests.drop_revoked():
                 self._rows += self._saved.forget(revoked)

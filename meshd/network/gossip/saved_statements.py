@@ -1,6 +1,6 @@
 """Persistence of the gossiped statements that must survive a restart.
 
-- Revocations are stored so that a revoked certificate stays revoked.
+- Revocations are stored so that a revoked certificate or token stays revoked.
 - Orbital elements, manifests of the sky and outage schedules are stored.
 - Presences of neighbours are stored so that their addresses can be dialled after a restart.
 - This node's own link state and suspicions are stored, because it may be the only node close enough
@@ -18,12 +18,14 @@ import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
-from protocols.certificate import Revocations
+from protocols.certificate import Revocations, TokenRevocation
 from protocols.outage import OutageSchedule
-from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport
+from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport, kind_of
 from protocols.sky import SkyManifest
+from protocols.tag import tag_of
 from protocols.types import Instant, NodeId
 
 SAVED_ROW = "kept/"
@@ -31,6 +33,9 @@ SAVED_ROW = "kept/"
 
 NEIGHBOURS_MAX = 256
 """Maximum number of recent neighbours whose presence statements are kept on disk."""
+
+_OUTLAST_EXPIRY = (Presence, Revocations, TokenRevocation, SkyManifest)
+"""The kinds of statement that are restored even if the clock says that they have expired."""
 
 _rows = msgspec.msgpack.Decoder(Record)
 
@@ -66,7 +71,7 @@ class SavedStatements:
             body = entry.statement.body
             if isinstance(body, Presence):
                 self._neighbours[entry.tag] = None
-            if entry.expired(now) and not isinstance(body, Presence | Revocations | SkyManifest):
+            if entry.expired(now) and not isinstance(body, _OUTLAST_EXPIRY):
                 self._doubtful[entry.tag] = entry
             elif _usable_at(entry) > now and self._must_wait(entry):
                 self._early[entry.tag] = entry
@@ -106,6 +111,13 @@ class SavedStatements:
             del self._doubtful[entry.tag]
         return [effect for entry in over for effect in self.forget(entry)]
 
+    def evict_tombstones(self, tokens: RevokedTokens, now: Instant) -> list[Effect]:
+        """Evict the surplus of surely expired tokens, and return the effects that delete them."""
+        return [
+            Persist(f"{SAVED_ROW}{tag_of(operator, kind_of(revocation))}", None)
+            for operator, revocation in tokens.evict(self._steady.earliest(now))
+        ]
+
     def keep(self, entry: StatementEntry | None, *, neighbour: bool) -> list[Effect]:
         """Return the effects that persist an accepted statement, if it is of a kind that is saved.
 
@@ -117,7 +129,7 @@ class SavedStatements:
         self._early.pop(entry.tag, None)
         self._doubtful.pop(entry.tag, None)
         match entry.statement.body:
-            case Revocations() | Orbit() | OutageSchedule() | SkyManifest():
+            case Revocations() | TokenRevocation() | Orbit() | OutageSchedule() | SkyManifest():
                 return [_row(entry)]
             case SuspicionReport() | LinkState() if entry.statement.author == self._me:
                 return [_row(entry)]

@@ -126,6 +126,8 @@ class TrustStatus(msgspec.Struct):
     """This node's own certificate; null if it has none."""
     revoked: dict[str, list[int]]
     """Serial numbers of revoked certificates, by operator id."""
+    revoked_tokens: dict[str, list[str]] = {}
+    """Ids of the revoked access tokens that have not expired yet, by operator id."""
 
 
 class MemberCounts(msgspec.Struct):
