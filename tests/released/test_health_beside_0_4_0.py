@@ -12,10 +12,9 @@ from tests.cli.node_problems import codes, fill
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
-@pytest.mark.extended
 def test_a_report_crosses_an_old_relay_and_its_rows_do_not_stop_an_old_release(
     tmp_path: Path,
 ) -> None:

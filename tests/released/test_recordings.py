@@ -23,10 +23,11 @@ from tests.released.mixed_mesh import RELEASES, released_tree
 FOLDER = Path(__file__).parent
 RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
 
-FIRST_CHANGED = (1, "Started")
-"""The number and type of the first event to which a node of an earlier revision reacted otherwise.
+FIRST_CHANGED = {name: (1, "Started") for name in RECORDINGS if name < "0.5.0"}
+"""For each recording, the number and type of the first event to which a node now reacts otherwise.
 
-A node stores its steady clock as it starts, which no earlier release did.
+A node stores its steady clock as it starts, which no release before 0.5.0 did. A recording that is
+not listed must replay to its end.
 """
 
 
@@ -42,7 +43,7 @@ def test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision(na
         result = replay_recording(data, verify)
     difference = result.difference
     changed = difference and (difference.number, difference.event.partition("(")[0])
-    assert changed == (None if result.header.revision == REVISION else FIRST_CHANGED)
+    assert changed == (None if result.header.revision == REVISION else FIRST_CHANGED.get(name))
     assert result.events == (difference.number - 1 if difference else recorded)
 
 

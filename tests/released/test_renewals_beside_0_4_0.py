@@ -16,7 +16,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 class ClosedMesh(MixedMesh):
@@ -56,7 +56,6 @@ def mesh(tmp_path: Path) -> Iterator[ClosedMesh]:
         assert "bad-message" not in mesh.logs()
 
 
-@pytest.mark.extended
 def test_a_renewal_passes_an_old_relay_a_gap_and_restarts_but_no_revocation(
     mesh: ClosedMesh,
 ) -> None:
@@ -92,7 +91,6 @@ def test_a_renewal_passes_an_old_relay_a_gap_and_restarts_but_no_revocation(
     assert mesh.ends("ground") == row["renewal"]["not_after"]
 
 
-@pytest.mark.extended
 def test_a_node_whose_certificate_has_expired_starts_and_is_renewed_by_name(
     mesh: ClosedMesh,
 ) -> None:

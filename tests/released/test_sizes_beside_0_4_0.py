@@ -18,7 +18,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 ON_OLD = Placement(nodes=("old",))
 
@@ -57,7 +57,6 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedMesh]:
         assert "bad-message" not in mesh.logs()
 
 
-@pytest.mark.extended
 def test_a_job_with_a_new_key_avoids_the_old_node_or_names_it(mesh: MixedMesh) -> None:
     new = mesh["new"]
     for feature, keys in NEW_KEYS:
@@ -72,7 +71,6 @@ def test_a_job_with_a_new_key_avoids_the_old_node_or_names_it(mesh: MixedMesh) -
         new.submit(Job(command=["true"], publish="tiles", sink="old"))
 
 
-@pytest.mark.extended
 def test_memory_keeps_no_job_from_the_old_node(
     mesh: MixedMesh, caplog: pytest.LogCaptureFixture
 ) -> None:

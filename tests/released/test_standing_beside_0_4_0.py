@@ -13,7 +13,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 def test_each_release_runs_the_standing_job_of_the_other(tmp_path: Path) -> None:
