@@ -40,10 +40,22 @@ class AsyncMesh:
 
     Args:
         home: The daemon's home folder; if None, the daemon is found as `Mesh` finds it.
+        daemon: The HOST:PORT of a daemon's shared API (`meshd up --api`), instead of a home.
+        capability: The access token for the shared API. If None, the client keeps the value that
+            `$MESHD_CAPABILITY` has when the client is made.
+
+    Raises:
+        InputError: "usage" for both `home` and `daemon`, or a `capability` without a shared API.
     """
 
-    def __init__(self, home: str | Path | None = None) -> None:
-        self._mesh = Mesh(home)
+    def __init__(
+        self,
+        home: str | Path | None = None,
+        *,
+        daemon: str | None = None,
+        capability: str | None = None,
+    ) -> None:
+        self._mesh = Mesh(home, daemon=daemon, capability=capability)
 
     async def status(self) -> dict[str, Any]:
         """Return the daemon's identity, health and load, as a `DaemonStatus` record."""

@@ -14,7 +14,7 @@ import time
 from base64 import b64decode
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -68,12 +68,33 @@ class Client:
             otherwise the default home. If no daemon runs there, it uses the first daemon of
             `meshd local up`.
         answer_s: Timeout in seconds for responses. It does not apply to event streams.
+        daemon: The HOST:PORT of a daemon's shared API (`meshd up --api`), instead of a home.
+        capability: The access token for the shared API. If None, the client keeps the value that
+            `$MESHD_CAPABILITY` has when the client is made.
+
+    Raises:
+        InputError: "usage" for both `home` and `daemon`, or a `capability` without a shared API.
     """
 
-    def __init__(self, home: str | Path | None, answer_s: float = ANSWER_S) -> None:
+    def __init__(
+        self,
+        home: str | Path | None = None,
+        answer_s: float = ANSWER_S,
+        *,
+        daemon: str | None = None,
+        capability: str | None = None,
+    ) -> None:
         self._answer_s = answer_s
         self.home = home_to_use(home_folder()) if home is None else home_folder(Path(home))
-        self.remote = os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
+        self.remote = _shared_api(home, daemon)
+        if capability is not None and not self.remote:
+            raise InputError(
+                "usage",
+                f"the control socket in {self.home} checks no capability, and allows everything; "
+                'give daemon="HOST:PORT" of a shared API (meshd up --api) instead of a home',
+            )
+        inherited = os.environ.get(CAPABILITY_VARIABLE, "")
+        self._capability = inherited if capability is None else for_header(capability, "capability")
         self._place = self.remote or str(self.home)
 
     def patient(self, extra_s: float) -> Client:
@@ -295,16 +316,16 @@ class Client:
     def _connection(self, answer_s: float | None) -> tuple[HTTPConnection, dict[str, str]]:
         """Return a connection that is not open yet, and the headers to send with its request."""
         if not self.remote:
+            if self._capability:
+                _warn_of_unused_capability()
             path = find_socket(self.home)
             if not fits_a_socket(path):  # a running daemon would have written `api.path`
                 raise self._no_daemon()
             return _Connection(path, answer_s), {}
-        host, _, port = self.remote.rpartition(":")
-        if not host or not port.isdecimal():
-            raise InputError("bad-config", f"{DAEMON_VARIABLE}={self.remote} is not HOST:PORT")
-        capability = for_header(os.environ.get(CAPABILITY_VARIABLE, ""), CAPABILITY_VARIABLE)
+        host, port = _host_and_port(self.remote, DAEMON_VARIABLE)
+        capability = for_header(self._capability, CAPABILITY_VARIABLE)
         shown = {"Authorization": f"Bearer {capability}"}
-        return HTTPConnection(host.strip("[]"), int(port), timeout=answer_s), shown
+        return HTTPConnection(host, port, timeout=answer_s), shown
 
     def _no_daemon(self) -> MeshError:
         if self.remote:
@@ -381,6 +402,35 @@ class _Connection(HTTPConnection):
             return self._answer_s or ANSWER_S
         may_be_full = sys.platform == "darwin" and isinstance(error, ConnectionRefusedError)
         return REFUSED_S if may_be_full else 0.0
+
+
+def _shared_api(home: str | Path | None, daemon: str | None) -> str:
+    """Return the address of the shared API that a client uses, or "" for the control socket."""
+    if daemon is None:
+        return os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
+    if home is not None:
+        raise InputError("usage", "give either a daemon's home or its address, not both")
+    _host_and_port(daemon, "daemon")
+    return daemon
+
+
+def _host_and_port(address: str, source: str) -> tuple[str, int]:
+    """Split HOST:PORT, or raise "bad-config" with the name of the address's `source`."""
+    host, _, port = address.rpartition(":")
+    if not host or "/" in host or not port.isdecimal() or int(port) > 65_535:
+        raise InputError("bad-config", f"{source}={address} is not HOST:PORT")
+    return host.strip("[]"), int(port)
+
+
+@cache
+def _warn_of_unused_capability() -> None:
+    """Warn, once in each process, that the token in the environment restricts nothing."""
+    from meshd.host.adapters.terminal import print_warning
+
+    print_warning(
+        f"{CAPABILITY_VARIABLE} is ignored: the control socket gives all rights of the daemon's "
+        f"owner. To use the token, set {DAEMON_VARIABLE}=HOST:PORT and give no home"
+    )
 
 
 def job_path(job: str, more: str = "") -> str:

@@ -78,10 +78,22 @@ class Mesh:
         home: The daemon's home folder. If None, the client uses the shared API at `$MESHD_DAEMON`
             if that is set, otherwise the daemon in `$MESHD_HOME` or in the default home. If none
             runs there, it uses the first daemon of `meshd local up`.
+        daemon: The HOST:PORT of a daemon's shared API (`meshd up --api`), instead of a home.
+        capability: The access token for the shared API. If None, the client keeps the value that
+            `$MESHD_CAPABILITY` has when the client is made.
+
+    Raises:
+        InputError: "usage" for both `home` and `daemon`, or a `capability` without a shared API.
     """
 
-    def __init__(self, home: str | Path | None = None) -> None:
-        self._client = Client(home)
+    def __init__(
+        self,
+        home: str | Path | None = None,
+        *,
+        daemon: str | None = None,
+        capability: str | None = None,
+    ) -> None:
+        self._client = Client(home, daemon=daemon, capability=capability)
 
     def status(self) -> dict[str, Any]:
         """Return the daemon's identity, health and load, as a `DaemonStatus` record.
