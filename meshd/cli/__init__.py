@@ -273,9 +273,9 @@ GROUPS = {
         "operator.sign",
         "renew.renew",
         "renew.renewals",
-        "operator.revoke",
-        "operator.grant",
-        "operator.admit",
+        "revoke.revoke",
+        "tokens.grant",
+        "tokens.admit",
         "operator.show",
     ),
     "bootstrap": (

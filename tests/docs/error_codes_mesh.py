@@ -322,7 +322,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "operator-exists": ("The folder already contains an operator.", "Choose another name."),
         "bad-book": (
-            "The operator's list of issued certificates cannot be read.",
+            "The operator's list of issued certificates or tokens cannot be read.",
             "Restore it from a backup: serial numbers must never be reused.",
         ),
         "unknown-certificate": (
@@ -332,6 +332,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "renewals-full": (
             "The daemon holds as many renewals as it can.",
             "Renew the other nodes at another daemon.",
+        ),
+        "unknown-token": (
+            "The operator's folder records no token with this id or name.",
+            "See `meshd operator show`. Give the token itself, or its id with `--unlisted`.",
         ),
         "stale-revocations": (
             "The mesh has a later list of revoked certificates, so this one is not in force.",

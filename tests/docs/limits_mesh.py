@@ -266,6 +266,9 @@ OPERATORS = (
         "meshd.daemon.api.schema:RENEWALS_AT_ONCE_MAX",
         "",
     ),
+    Limit(
+        "expired revoked tokens that a node remembers", "meshd.core.trust:EXPIRED_TOKENS_MAX", ""
+    ),
     Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),
 )
 """The rows of the limits page for operators."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from meshd.core import RecordsLoaded
 from meshd.core.trust.revoked_tokens import revocation_statement
 from protocols.certificate import Revocations
@@ -9,6 +11,7 @@ from protocols.record import sign
 from protocols.types import MINUTE, SECOND
 from sim.engine.identity import signer_of
 from sim.world import World
+from tests.sim.lattice_worlds import RING, lattice_and_plan, mesh
 from tests.sim.operator_statements import DAY, ONE, operator_says
 from tests.sim.sample_worlds import cabled
 
@@ -53,3 +56,14 @@ def test_revocations_on_both_sides_of_a_partition_add_up() -> None:
     world.restart("b")
     world.run_for(MINUTE)
     assert all(refuses(world, name, token) for name in "abc" for token in (FIRST, SECOND_TOKEN))
+
+
+@pytest.mark.long
+def test_a_revocation_travels_beyond_the_neighbourhood_in_a_lattice() -> None:
+    names = lattice_and_plan(RING)[1].names[:12]
+    world = mesh(names, RING, operators=1)
+    scope = world.node(names[0]).gossip.scope
+    assert scope.is_local and scope.hops < len(names) - 1
+    revoke(world, names[0], FIRST, world.now + DAY)
+    world.run_for(5 * SECOND)
+    assert all(refuses(world, name, FIRST) for name in names)

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from meshd.core.trust.certificates import seal
+from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.identity import Identity, load, load_or_create
 from protocols.bounds import REVOKED_MAX
@@ -220,6 +221,10 @@ class CertificateAuthority:
         revoked.sort(key=lambda issued: issued.not_after)
         serials = tuple(sorted(issued.serial for issued in revoked[-REVOKED_MAX:]))
         return self.sign_statements((Revocations(serials),), now, REVOCATIONS_TTL_NS)[0]
+
+    def revoke_token(self, token: str, until: Instant | None) -> Record:
+        """Sign the revocation of the access token with this id and expiry. Nothing is written."""
+        return sign(revocation_statement(self.id, token, until), self._identity.sign)
 
     def sign_statements(
         self, bodies: tuple[Body, ...], now: Instant, ttl_ns: Duration

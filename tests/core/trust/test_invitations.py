@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from msgspec.structs import replace
 
-from meshd.cli.operator import _node_in
+from meshd.cli.operator import node_in
 from meshd.core.trust.invitations import JoinToken, format_token, join_refusal, parse_token
 from meshd.daemon.api.schema.invitations import InvitationReply
 from meshd.daemon.handlers.invitations import InvitationsApi
@@ -103,10 +103,10 @@ async def test_a_daemon_relays_only_while_the_invitation_is_open() -> None:
     ],
 )
 def test_sign_accepts_all_that_meshd_id_prints_whether_quoted_or_not(text: str) -> None:
-    assert _node_in([text]) == _node_in(text.split()) == NODE
+    assert node_in([text]) == node_in(text.split()) == NODE
 
 
 @pytest.mark.parametrize("text", ["", "{}", f"{OTHER} {ADDRESS}", f"{NODE} x", "127.0.0.1:4001"])
 def test_sign_refuses_anything_but_one_node(text: str) -> None:
     with pytest.raises(InputError):
-        _node_in([text])
+        node_in([text])

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from meshd.cli.operator import GRANT_REGIONS_MAX, _granted_regions
+from meshd.cli.tokens import GRANT_REGIONS_MAX, _granted_regions
 from meshd.daemon.api import auth
 from meshd.daemon.api.auth import AccessRequest, Capability, CapabilityBounds, attenuate, grant
 from meshd.orbits.sky.regions import find_region

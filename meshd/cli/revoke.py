@@ -1,0 +1,230 @@
+"""The command `meshd operator revoke`, which revokes certificates and access tokens."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
+
+import msgspec
+import typer
+
+from meshd.cli.operator import (
+    ID_BYTES_MAX,
+    At,
+    Folder,
+    folder_of,
+    instant_of,
+    node_in,
+    publish_records,
+)
+from meshd.cli.output import (
+    Home,
+    Json,
+)
+from meshd.cli.tokens import TOKEN_ID, book_entry, names_certificate
+from meshd.client.connection import Client
+from meshd.host.adapters.address import in_base58
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.features import V6
+from protocols.types import Instant
+
+if TYPE_CHECKING:
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.token_book import IssuedToken
+
+_NAME_CHARS = 64
+"""Length of the longest name of a token. A longer text is taken for the token itself."""
+
+_NAMES_SHOWN = 10
+"""Number of nodes or tokens that a warning names before it counts the rest."""
+
+Which: TypeAlias = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="WHICH",
+        help="Serial number of a certificate, or a node as for `meshd operator sign`, to revoke "
+        "all of its certificates. Or a token, its id, or a name, to revoke all tokens of that "
+        "name. A dash reads it from standard input.",
+    ),
+]
+Unlisted: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--unlisted",
+        help="Accept the id of a token that `meshd operator show` does not list. The id cannot be "
+        "checked, and nodes keep the revocation for good, because its expiry is unknown.",
+    ),
+]
+
+
+def revoke(
+    which: Which,
+    operator: Folder = None,
+    unlisted: Unlisted = False,
+    at: At = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Revoke a certificate or a token and publish the revocation.
+
+    The daemon at --home gossips the revocation to the mesh. That of a certificate covers its
+    renewals. If no daemon is running, it is only saved in the operator's folder; run the command
+    again later to publish it.
+
+    The revocation of a token covers the original and all narrowed copies, whichever you give, and
+    needs a running daemon. It does not cancel the jobs that were submitted with the token.
+
+    Example: meshd operator revoke 12D3KooW... --home /tmp/alice
+
+    Example: meshd operator revoke 5f1c09e2b7a4d368 --operator acme
+    """
+    text = " ".join(which).strip()
+    if text == "-":
+        text = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace").strip()
+    if not names_certificate(text):
+        _revoke_tokens(folder_of(operator), text, unlisted, instant_of(at), home, json)
+    elif unlisted:
+        raise InputError("usage", "--unlisted takes a token's id, which has 16 hexadecimal digits")
+    else:
+        _revoke_certificates(folder_of(operator), text, instant_of(at), home, json)
+
+
+def _revoke_certificates(
+    folder: Path, text: str, now: Instant, home: Path | None, json: bool
+) -> None:
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+
+    name = in_base58(text) if text.isalnum() else node_in([text])
+    with CertificateAuthority.locked(folder) as authority:
+        record, revoked = authority.revoke(name, now)
+    published = True
+    try:
+        _publish_revocation(Client(home), record)
+    except MeshError as error:
+        if error.code != "no-daemon":
+            raise
+        published = False
+    if json:
+        rows = [{"serial": issued.serial, "node": issued.node} for issued in revoked]
+        print_json({"revoked": rows, "told": published})
+        return
+    for issued in revoked:
+        print_status(f"revoked: serial {issued.serial} of {issued.node}")
+    if published:
+        print_status("published: gossip brings it to every node")
+    else:
+        print_status(
+            "NOT PUBLISHED: no daemon runs here; run this again with --home of a daemon of the mesh"
+        )
+
+
+def _publish_revocation(client: Client, record: Any) -> None:
+    """Publish a revocation list, and warn of the nodes that it cannot reach.
+
+    The daemon closes its link to a revoked node at once, so a node that lies only behind that one
+    goes on trusting it. Revoked nodes themselves are no longer listed.
+    """
+    before = {row["node"] for row in client.get("/v1/nodes") if row["reachable"]}
+    publish_records(client, [record])
+    rows = client.get("/v1/nodes")
+    if cut_off := [row["name"] for row in rows if row["node"] in before and not row["reachable"]]:
+        print_warning(
+            f"the only path to {_abridged(cut_off)} led through a revoked node, which "
+            "may still be trusted there; give that part of the mesh another link with "
+            "`meshd connect`, or run this command again at one of its daemons"
+        )
+
+
+def _revoke_tokens(
+    folder: Path, text: str, unlisted: bool, now: Instant, home: Path | None, json: bool
+) -> None:
+    """Revoke the tokens that `text` names, and record that once a daemon has confirmed it."""
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+
+    authority = CertificateAuthority.open(folder)
+    tokens = _find_tokens(authority, text, unlisted)
+    records = [authority.revoke_token(token.id, token.until) for token in tokens]
+    try:
+        outdated = _publish_token_revocations(Client(home), records)
+    except MeshError as error:
+        message = f"the revocation is NOT CONFIRMED, so the token may still work: {error.message}"
+        raise MeshError(error.code, message) from None
+    _record_revoked(folder, tokens, now)
+    if outdated:
+        print_warning(
+            "nodes of release 0.5.0 or earlier still accept a revoked token; "
+            f"upgrade {_abridged(outdated)}"
+        )
+    if json:
+        rows = [{"id": token.id, "name": token.name} for token in tokens]
+        print_json({"revoked": rows, "told": True, "not_enforced_by": outdated})
+        return
+    for token in tokens:
+        owner = f" of {token.name}" if token.name else ""
+        print_status(f"revoked: token {token.id}{owner}, with all its narrowed copies")
+    print_status("published: gossip brings it to every node")
+
+
+def _find_tokens(authority: CertificateAuthority, text: str, unlisted: bool) -> list[IssuedToken]:
+    """Return the tokens that match a whole token, an id or a name.
+
+    Raises:
+        MeshError: "unknown-token" if none matches, or "bad-capability" for a token that this
+            operator has not signed. The message does not quote a token.
+    """
+    from meshd.daemon.api.auth import Capability
+    from meshd.host.adapters.token_book import IssuedToken, read_tokens
+
+    if len(text) > _NAME_CHARS:
+        try:
+            return [book_entry(Capability.read("".join(text.split()), (authority.id,)))]
+        except MeshError:
+            message = f"this token is incomplete, or not from the operator in {authority.folder}"
+            raise InputError("bad-capability", f"{message}; check both") from None
+    book = read_tokens(authority.folder)
+    if text and (found := [each for each in book if text.lower() == each.id or text == each.name]):
+        return found
+    if unlisted and TOKEN_ID.fullmatch(text):
+        return [IssuedToken(text.lower())]
+    raise NotFound(
+        "unknown-token",
+        f"no token or certificate {text!r}; meshd operator show lists them. To revoke a token that "
+        "is not listed, give the token itself, or its id with --unlisted",
+    )
+
+
+def _publish_token_revocations(client: Client, records: Sequence[Any]) -> list[str]:
+    """Publish revocations, and return the names of the known nodes that cannot enforce them.
+
+    Raises:
+        MeshError: "bad-record" if the daemon itself cannot, or any error of the request.
+    """
+    if "revoked_tokens" not in client.get("/v1/status")["trust"]:
+        message = "a daemon of release 0.5.0 or earlier cannot revoke tokens"
+        raise MeshError("bad-record", f"{message}; upgrade it, or give the --home of another")
+    rows = client.get("/v1/nodes")  # This comes first, as the client may revoke its own token.
+    publish_records(client, records)
+    return [row["name"] for row in rows if V6 not in row["features"] and row["state"] != "left"]
+
+
+def _record_revoked(folder: Path, tokens: list[IssuedToken], now: Instant) -> None:
+    """Mark tokens as revoked in the operator's folder, and warn if their users have others."""
+    from meshd.host.adapters.token_book import read_tokens, record_tokens
+
+    try:
+        record_tokens(folder, [msgspec.structs.replace(each, revoked=True) for each in tokens])
+    except (MeshError, OSError) as error:
+        print_warning(f"the revocation is in force, but the folder does not record it: {error}")
+        return
+    users = {token.user or token.id for token in tokens}
+    valid = [each for each in read_tokens(folder) if each.state(now) == "issued"]
+    if others := [each.id for each in valid if each.user in users]:
+        print_warning(f"other tokens of the same user stay valid: {_abridged(others)}")
+
+
+def _abridged(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMES_SHOWN} more" if names[_NAMES_SHOWN:] else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
