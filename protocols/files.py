@@ -107,7 +107,7 @@ class ShardOutputs(msgspec.Struct, frozen=True, array_like=True):
     maker: Node_
 
 
-class PublishOutputs(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
+class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
     """A coordinator's request that a holder publish an accepted run's files.
 
     The reply is `protocols.job.OutputsPublished`.
@@ -119,9 +119,11 @@ class PublishOutputs(msgspec.Struct, frozen=True, array_like=True, tag="publish"
     result: ShardIndex
     """The shard that the files belong to. It equals `shard`, unless that is a copy's number."""
     copies: Literal[1, 2]
+    owner: Node_ | None = None
+    """The operator to which the job belongs, or None for the sender's."""
 
 
-class CopyOutputs(msgspec.Struct, frozen=True, array_like=True, tag="copy-outputs"):
+class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
     """A maker's request that a node fetch a page of its outputs, and publish a second copy."""
 
     outputs: ShardOutputs
@@ -133,6 +135,8 @@ class CopyOutputs(msgspec.Struct, frozen=True, array_like=True, tag="copy-output
     kept_at: Nanoseconds
     """Time at which the files are kept for good if no guardian has answered."""
     files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    is_foreign: bool | None = None
+    """True if the job belongs to another operator than the maker's, otherwise None."""
 
 
 class OutputsCopied(msgspec.Struct, frozen=True, array_like=True, tag="outputs-copied"):

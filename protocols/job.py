@@ -501,12 +501,29 @@ class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfet
     code: Code
 
 
-class CancelRequest(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
+class Requester(msgspec.Struct, frozen=True, array_like=True):
+    """The party that has asked for a job to be cancelled or removed."""
+
+    node: Node_
+    """The node at which the request was made."""
+    user: Name | None = None
+    """The user's id, "" for the owner of that node's daemon, or None if it is unknown."""
+
+    @property
+    def log_fields(self) -> dict[str, str]:
+        """The fields with which an event names the requester."""
+        user = "unknown" if self.user is None else self.user or "owner"
+        return {"node": self.node, "user": user}
+
+
+class CancelRequest(LastFieldOptional, frozen=True, tag="cancel"):
     """A guardian's request that the job's leader cancel it, on behalf of a user."""
 
     job: Job_
     ends_at: Nanoseconds
     """The job's deadline, which tells it apart from another job with the same id."""
+    user: Name | None = None
+    """The user who asks, as in `Requester`."""
 
 
 REMOVED_AT_ONCE_MAX = 64
@@ -516,10 +533,12 @@ RemovedJobs: TypeAlias = Annotated[tuple[Job_, ...], Meta(max_length=REMOVED_AT_
 """The identities of the first attempts at some jobs."""
 
 
-class RemoveJobs(msgspec.Struct, frozen=True, array_like=True, tag="remove"):
+class RemoveJobs(LastFieldOptional, frozen=True, tag="remove"):
     """A request that a guardian or a sink delete some ended jobs, with attempts and results."""
 
     jobs: RemovedJobs
+    by: Annotated[tuple[Requester, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)] | None = None
+    """The requester of each removal, or None if the sender runs release 0.5.0."""
 
 
 class JobsRemoved(msgspec.Struct, frozen=True, array_like=True, tag="removed"):

@@ -390,6 +390,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         print_json(answer)
         return
     took = answer["took_ms"]
+    by = answer.get("cancelled_by")
     wait = describe_wait(client, answer)
     print_fields(
         [
@@ -397,6 +398,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *([("waits for", wait)] if wait else []),
+            *([("cancelled by", by["description"])] if by else []),
             *([("user", answer["user"])] if answer.get("user") else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),

@@ -271,6 +271,8 @@ class JobCancelled:
     """A request to cancel a job and stop its running shards."""
 
     job: JobId
+    user: str | UnsetType = UNSET
+    """The user who asks, "" for the daemon's owner, or UNSET if meshd itself does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,6 +282,8 @@ class JobForgotten:
     job: JobId
     everywhere: bool | UnsetType = UNSET
     """True to delete all attempts at the job, and to have its guardians and its sink do so too."""
+    user: str | UnsetType = UNSET
+    """The user who asks, "" for the daemon's owner, or UNSET if meshd itself does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,13 @@ from meshd.core.ports import SET_ASIDE_ROW
 from meshd.core.roster import decode_entry
 from meshd.core.trust.trust import CERTIFICATE_ROW
 from meshd.network.files.listings import EXCLUDED_ROW, LISTED_ROW, LISTING_ROW
-from meshd.network.files.published import FILE_ROW, HOLDER_ROW, ORIGINAL_ROW, original_rows
+from meshd.network.files.published import (
+    FILE_ROW,
+    FOREIGN_ROW,
+    HOLDER_ROW,
+    ORIGINAL_ROW,
+    original_rows,
+)
 from meshd.network.files.table import file_rows
 from meshd.network.forwarding.callers import CALLER_ROW
 from meshd.network.forwarding.custody import CUSTODY_ROW
@@ -39,6 +45,7 @@ from meshd.routing.node_sites import SITE_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
+from meshd.scheduler.jobs.removal_log import REMOVER_ROW, remover_rows
 from meshd.scheduler.jobs.removals import REMOVAL_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.replicator import GUARD_ROW
@@ -74,6 +81,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     PUBLICATION_ROW: publication_rows.decode,
     SERVICE_ROW: service_rows.decode,
     EXPIRED_ROW: expired_rows.decode,
+    REMOVER_ROW: remover_rows.decode,
     REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
     duty.TASK_ROW: partial(_decode, type=duty.TaskRow),
@@ -83,7 +91,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     CRAFT_ROW: partial(_decode, type=PowerState),
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
-    **dict.fromkeys((FILE_ROW, LISTED_ROW), file_rows.decode),
+    **dict.fromkeys((FILE_ROW, FOREIGN_ROW, LISTED_ROW), file_rows.decode),
     **dict.fromkeys(
         (LISTING_ROW, FIRST_MANIFEST_ROW, PROCESSED_ROW),
         partial(msgspec.json.decode, type=Nanoseconds),

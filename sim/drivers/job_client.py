@@ -75,10 +75,16 @@ class JobClient:
             view = _latest_attempt(host, log)
             if view is None or view.row.status is not JobStatus.RUNNING:
                 continue
-            if world.node(host.name).scheduler.coordinator.find(view.job) is not None:
+            scheduler = host.running.scheduler
+            if scheduler.coordinator.find(view.job) is not None:
+                # Another operator's leader takes the request only from the job's own operator.
+                is_own = scheduler.has_say(host.id, view.job)
+                asked = host if is_own else world.host(world.name_of(log.node))
+                if asked.node is None:
+                    continue
                 key = world.recorder.job_key(view.job, log.node)
                 world.recorder.jobs.get(key, log).is_cancel_requested = True
-                world.inject(host, JobCancelled(view.job))
+                world.inject(asked, JobCancelled(view.job))
                 return
 
     def _retry(self, action: Retry) -> str:

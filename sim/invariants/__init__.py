@@ -28,6 +28,7 @@ from sim.invariants.joining import BootstrapDials, IdleSlots
 from sim.invariants.keeping import DataKeeping
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
+from sim.invariants.operators import OperatorSeparation
 from sim.invariants.outages import OutagePlanning
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.passes import PassLinks
@@ -72,6 +73,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StandingResults,
     StandingOutcomes,
     RevokedJobs,
+    OperatorSeparation,
     JobDurability,
     FailureIsolation,
     SlotUse,

@@ -104,6 +104,11 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The job has ended, or the service or model has been stopped.",
             "No action is needed.",
         ),
+        "other-operator": (
+            "The job or model was submitted at a node of another operator, so this node may not "
+            "cancel, retry, remove or stop it.",
+            "Ask that operator to do so at one of its nodes.",
+        ),
         "not-leading": (
             "Another node coordinates the job. A cancellation is forwarded to it, so this means "
             "that it has not confirmed one, or runs release 0.4.0.",

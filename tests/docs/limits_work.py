@@ -87,6 +87,7 @@ JOBS = (
     ),
     Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
     Limit("removals of jobs that await one node", "meshd.scheduler.jobs:REMOVALS_MAX"),
+    Limit("removed jobs whose remover a node remembers", "meshd.scheduler.jobs:REMOVERS_MAX"),
     Limit("runs of a shard that meet damage at no cost", "meshd.scheduler.jobs:DAMAGES_MAX"),
     Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
     Limit(

@@ -142,6 +142,8 @@ class ControllerGroups:
         """
         context = self._context
         term = state.term
+        if self._is_foreign_stop(state):  # The reply ends its retransmission.
+            return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
         if term.is_stopped:
             self.bury(term, state.reason or "")
         if term.model not in self.by_model:
@@ -155,6 +157,15 @@ class ControllerGroups:
             saved = SavedGroup(_parse_deployment(state), term)
             self.by_model[term.model] = ControllerGroup(context.me, saved)
         return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
+
+    def _is_foreign_stop(self, state: ControlState) -> bool:
+        """Return whether a user has stopped another operator's model, as release 0.5.0 allows."""
+        term = state.term
+        if not term.is_stopped or state.reason:
+            return False
+        group = self.by_model.get(term.model)
+        origin = origin_of(group) if group else (term.origin, None)
+        return self._context.node.scheduler.ownership.is_stranger(term.controller, *origin)
 
     def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
         """Add to a group's messages why its model was cancelled, if it was."""
@@ -325,6 +336,12 @@ class _MeshView:
             return None
         delay_ns = context.node.router.peek_delays_from(context.me, context.clock.now()).get(node)
         return None if delay_ns is None else round(2 * delay_ns / context.clock.speed)
+
+
+def origin_of(group: ControllerGroup) -> tuple[NodeId, NodeId | None]:
+    """Return the node from which a model was served, and its operator if that was recorded."""
+    certificate = group.deployment.origin_certificate
+    return group.term.origin, certificate[0] if certificate else None
 
 
 def _parse_deployment(state: ControlState) -> Deployment:

@@ -13,7 +13,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.serving.controller_groups import ControllerGroups
+from meshd.apps.serving.controller_groups import ControllerGroups, origin_of
 from meshd.apps.serving.controller_lookups import ControllerLookups
 from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
 from meshd.apps.serving.logic.failover import ControllerGroup
@@ -35,6 +35,7 @@ from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region import RegionQuery
+from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
@@ -271,13 +272,19 @@ class ModelControllers:
             False, with nothing done, unless this daemon controls the model or is its origin.
 
         Raises:
-            MeshError: "unwritable-file" if the change cannot be stored.
+            MeshError: "unwritable-file" if the change cannot be stored, or "other-operator" if the
+                model was served from another operator's node.
         """
         own = self.groups.own()
         groups = (*map(self._group_of, self.kept.values()), *own)
         group = next((each for each in groups if each.deployment.spec.name == name), None)
         if group is None:
             return False
+        context = self._context
+        if not context.node.scheduler.ownership.has_say(context.me, *origin_of(group)):
+            origin = context.names.name_of(group.term.origin)
+            message = f"{name} belongs to the operator of {origin}, and not to this node's"
+            raise MeshError(OTHER_OPERATOR, f"{message}; ask that operator to stop it")
         self._save([each.deployment for each in own if each is not group])
         self.groups.stop(group)
         group.inform(filter(self.groups.can_take_tombstones, (n for n, _ in group.placement.ready)))

@@ -69,9 +69,15 @@ def _refusal(context: DaemonContext, job: JobId, shown: str, code: str) -> str:
     durability = context.node.scheduler.durability(job)
     if code != WITHDRAWN or durability is None:
         return f"the job was refused: {code}"
+    view = context.node.scheduler.find(job)
+    among = (
+        " among the nodes of its placement.operator"
+        if view and view.row.spec.placement.operator
+        else ""
+    )
     return (
         f"{shown} was withdrawn before any shard ran, because it did not reach enough of its "
-        f"{durability.wanted} guardians in time; see `meshd nodes`, and submit it again"
+        f"{durability.wanted} guardians{among} in time; see `meshd nodes`, and submit it again"
     )
 
 
@@ -144,6 +150,8 @@ def durability_warnings(view: JobView, durability: Durability) -> list[str]:
         risk = "it is lost if this node is, because a third node is needed to replicate it"
     elif durability.has_majority:
         risk = "until the others confirm that they have it, it may be lost with one node"
+    elif view.row.spec.placement.operator:
+        risk = "it may be lost until more nodes of its placement.operator can be reached"
     else:
         risk = "it may be lost until more nodes can be reached"
     advice = "use --strict to refuse that risk, or guardians = 1 in the job to accept it"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_ownership import describe_requester
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void, untagged
 from meshd.scheduler.jobs.states import JobView
@@ -24,7 +25,7 @@ def find_job(context: DaemonContext, name: str) -> JobView:
         _completed(context, name, scheduler.names())
     )
     if not views:
-        raise _unknown(name)
+        raise _unknown(context, name)
     if len(views) > 1:
         raise _ambiguous(context, name, _origins(context, views))
     return views[0]
@@ -49,7 +50,7 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     (job,) = own or origins
     view = scheduler.latest_attempt(job)
     if view is None and not scheduler.sink.results_of(job):  # A peer's `retry_of` may be wrong.
-        raise _unknown(job)
+        raise _unknown(context, job)
     return job, view
 
 
@@ -98,11 +99,14 @@ def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> J
         message = f"{prefix!r} matches {len(matches)} jobs; give a longer id"
         raise InputError("ambiguous-job", message)
     if not matches:
-        raise _unknown(prefix)
+        raise _unknown(context, prefix)
     return matches[0]
 
 
-def _unknown(name: str) -> NotFound:
+def _unknown(context: DaemonContext, name: str) -> NotFound:
+    if by := context.node.scheduler.removals.log.find(JobId(name)):
+        who = describe_requester(context, by).description
+        return NotFound("unknown-job", f"no job {name!r} here; it was removed by {who}")
     return NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from meshd.core import JobForgotten
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_lookup import find_results
+from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id, untagged
 from meshd.scheduler.jobs.states import JobStatus, ResultRow
@@ -31,7 +33,7 @@ class JobRemovalApi:
         Raises:
             MeshError: "still-running" if the job is not known to have ended, "job-in-use" if it
                 belongs to a service or a standing job, or "not-leading" if another node must
-                remove it.
+                remove it. The code is "other-operator" if the job is not this operator's.
         """
         identity = find_results(self._context, job)[0]
         if error := self._refusal(identity, force=request.force):
@@ -59,6 +61,9 @@ class JobRemovalApi:
         if scheduler.sink.is_managed(job) or job in scheduler.coordinator.store.service_turns:
             message = f"{name} is part of a service or of another job, which deletes it in time"
             return MeshError("job-in-use", message)
+        error = view and operator_refusal(self._context, view, "remove")
+        if error and not removals.results(job):
+            return error
         if view and view.row.status is JobStatus.RUNNING:
             message = f"{name} is still running; wait for it, or run `meshd job cancel {name}`"
             return MeshError("still-running", message)
@@ -93,7 +98,9 @@ class JobRemovalApi:
             rows = results[job] = removals.results(job)
             sizes = {cid: self._context.blobs.size(cid) or 0 for row in rows for cid in row.cids}
             removed[job] = RemovedJob(self._name(job), len(rows), sum(sizes.values()), [])
-            await driver.submit(JobForgotten(job, everywhere=True))
+            await driver.submit(
+                JobForgotten(job, everywhere=True, user=current_submitter.get().user)
+            )
         await driver.wait_until(
             lambda: not any(map(self._is_pending, results, results.values())), CONFIRMATION_S
         )

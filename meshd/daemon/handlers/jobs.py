@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
 from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import (
     JobCheck,
@@ -61,6 +62,7 @@ from meshd.daemon.handlers.job_diagnosis import (
     diagnose_job,
 )
 from meshd.daemon.handlers.job_lookup import check_not_expired, find_job, find_results
+from meshd.daemon.handlers.job_ownership import describe_requester, operator_refusal
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
 from meshd.daemon.handlers.job_traffic import measured_traffic
@@ -274,10 +276,13 @@ class JobsApi:
         Raises:
             InputError: "blob-missing" if the job's files have been evicted.
             MeshError: "not-retryable" if the job has another status or too many attempts,
-                "not-leading" if another node must retry it, or an error of `submit`.
+                "not-leading" if another node must retry it, "other-operator" if the job is not
+                this operator's, or an error of `submit`.
         """
         view = self._find(job)
         name = given_id(view)
+        if error := operator_refusal(self._context, view, "retry"):
+            raise error
         spec = view.row.spec
         attempt = next_attempt_id(view)
         is_spoilt = view.row.status is JobStatus.COMPLETED and view.sink == self._context.me
@@ -292,7 +297,8 @@ class JobsApi:
         home = view.row.home or self._context.me
         if home != self._context.me and self._scheduler.coordinator.find(view.job) is None:
             nodes = dict.fromkeys((home, *self._scheduler.replicator.members_of(view.job)[:1]))
-            places = " or ".join(map(self._names.name_of, nodes))
+            entitled = (node for node in nodes if self._scheduler.has_say(node, view.job))
+            places = " or ".join(map(self._names.name_of, entitled))
             raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
         check_candidates(self._context, spec)
         waits = await check_retry_start(self._context, view)
@@ -313,19 +319,24 @@ class JobsApi:
 
         Raises:
             MeshError: "not-running" if the job has ended, or "not-leading" if another node is its
-                coordinator and has not confirmed the cancellation.
+                coordinator and has not confirmed the cancellation. The code is "other-operator" if
+                the job is not this operator's.
         """
         view = self._find(job)
         name = given_id(view)
+        if error := operator_refusal(self._context, view, "cancel"):
+            raise error
         if view.row.status is not JobStatus.RUNNING:
             raise MeshError("not-running", f"{name} has already ended: it {_ended(view)}")
         with trio.move_on_after(ANSWER_S):
             while not self._is_over(view.job):  # The request is repeated for a new leader.
-                await self._driver.submit(JobCancelled(view.job))
+                await self._driver.submit(JobCancelled(view.job, current_submitter.get().user))
                 await self._driver.wait_until(lambda: self._is_over(view.job), POLL_S)
         if not self._is_over(view.job) and (leader := self._other_leader(view)):
+            is_own = self._scheduler.has_say(self._guardians(view)[0], view.job)
+            there = ", or cancel it there" if is_own else ""
             message = f"{name} is led by {leader}, which has not confirmed the cancellation"
-            raise MeshError("not-leading", f"{message}; try again, or cancel it there")
+            raise MeshError("not-leading", f"{message}; try again{there}")
         return self._summary(self._find(view.job))
 
     def _is_over(self, attempt: JobId) -> bool:
@@ -630,6 +641,7 @@ class JobsApi:
         failover_at = view.sink_failover_at
         is_running = row.status is JobStatus.RUNNING
         wait = (waits or JobWaits(self._context)).of(view.job) if is_running else None
+        by = row.cancelled_by
         phases = Counter(each.phase for each in view.rows[: view.size])
         return JobSummary(
             job=given_id(view),
@@ -657,6 +669,7 @@ class JobsApi:
             user=row.user,
             wait=wait,
             led_by=self._other_leader(view) if is_running else None,
+            cancelled_by=describe_requester(self._context, by) if by else None,
         )
 
     def _running(self, view: JobView) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice, takewhile
 from typing import Literal, NamedTuple
 
@@ -45,6 +45,9 @@ ORIGINAL_ROW = "original/"
 HOLDER_ROW = "other-holder/"
 """Key prefix of the row that names the node with an output's other copy. The name follows."""
 
+FOREIGN_ROW = "foreign-file/"
+"""Key prefix of the row that marks a file as another operator's output. It repeats the file's."""
+
 original_rows = msgspec.msgpack.Decoder(Original)
 """The decoder of an `Original`'s stored row."""
 
@@ -79,6 +82,8 @@ class PublishedFiles:
     """Keeps this node's published files on disk, and pins the blob of each until it is removed.
 
     All of its times are on the steady clock, so a step of the mission clock removes no file.
+    The outputs of other operators' jobs are foreign: they never displace a file of this node's
+    operator, and the retention removes them first when it needs room.
 
     Args:
         blobs: The node's blobs, which also count the references to those that are gone.
@@ -105,6 +110,8 @@ class PublishedFiles:
         self._router = router
         self._blobs = blobs
         self._table = FileTable(FILE_ROW)
+        self._foreign = FileTable(FOREIGN_ROW)
+        """The foreign files, which are in `_table` too."""
         self._originals: dict[str, Original] = {}
         self._removals: OrderedDict[str, _Removal] = OrderedDict()
         """The removed and replaced files that have been reported to a follower, oldest first."""
@@ -153,6 +160,10 @@ class PublishedFiles:
     def after(self, at: Instant) -> list[PublishedFile]:
         """Return the files that were published later than `at`, oldest first."""
         return list(self._table.after(at))
+
+    def is_own(self, name: str) -> bool:
+        """Return whether a file has this name, and belongs to this node's operator."""
+        return name in self._table.files and name not in self._foreign.files
 
     def is_final(self, file: PublishedFile) -> bool:
         """Return whether a file is one for standing jobs: neither in doubt nor a second copy."""
@@ -203,6 +214,9 @@ class PublishedFiles:
         effects: list[Effect] = []
         for name in [name for name in self._other_holders if self.get(name) is None]:
             effects += self._set_other_holder(name, None)  # Release 0.4.0 has removed the file.
+        self._foreign.restore(value for key, value in started.rows if key.startswith(FOREIGN_ROW))
+        for file in [file for file in self._foreign.after(-1) if self.get(file.name) != file]:
+            effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
         for file in self.view():
             self._stamp = self._reported = file.published_at
             if file.cid in self._blobs.pins:
@@ -230,13 +244,24 @@ class PublishedFiles:
         """Return whether these files can be added within the limits on number and disk space."""
         return self._can_add({file.name: file.size for file in files})
 
+    def fits_beside_own(self, files: Collection[OutputFile]) -> bool:
+        """Return whether foreign files fit in the room that this operator's files leave."""
+        count = self.count - len(self._foreign.files) + len(files)
+        own_bytes = self.disk_bytes - self._foreign.disk_bytes
+        return self._is_within(count, own_bytes + sum(footprint(file.size) for file in files))
+
+    def _victims(self) -> Iterator[PublishedFile]:
+        """Yield the files in the order in which they make room: foreign ones, then the others."""
+        yield from self._foreign.after(-1)
+        yield from (file for file in self._table.after(-1) if self.is_own(file.name))
+
     def displaces_from(self, folder: str, files: Iterable[OutputFile]) -> bool:
         """Return whether the retention would remove a file under `folder` to fit these files."""
         if not self.retention.size_bytes:
             return False
         sizes = {file.name: file.size for file in files}
         count, disk_bytes = self._totals_with(sizes)
-        for victim in (file for file in self._table.after(-1) if file.name not in sizes):
+        for victim in (file for file in self._victims() if file.name not in sizes):
             if self._is_within(count, disk_bytes):
                 break
             if victim.name.startswith(f"{folder}/"):
@@ -273,7 +298,7 @@ class PublishedFiles:
         effects: list[Effect] = []
         while self.retention.size_bytes and not self._fits(sizes):
             # The file that is about to be replaced stays until its successor is stored.
-            victim = next((file for file in self._table.after(-1) if file.name != name), None)
+            victim = next((file for file in self._victims() if file.name != name), None)
             if victim is None:
                 break
             effects += self._remove(victim.name, steady)
@@ -292,7 +317,7 @@ class PublishedFiles:
     def _publish(self, event: FilePublished, now: Instant) -> list[Effect]:
         name = event.name
         earlier = self.get(name)
-        is_new = earlier is None or earlier.cid != event.cid
+        is_new = earlier is None or earlier.cid != event.cid or not self.is_own(name)
         code = self.refusal(name, event.size) if is_new else ""
         if not code and event.cid not in self._blobs.pins:
             code = "blob-missing"
@@ -315,14 +340,22 @@ class PublishedFiles:
         return effects
 
     def put_output(
-        self, file: OutputFile, copy: Literal[1, 2], now: Instant, other: NodeId | None = None
+        self,
+        file: OutputFile,
+        copy: Literal[1, 2],
+        now: Instant,
+        other: NodeId | None = None,
+        *,
+        is_foreign: bool = False,
     ) -> list[Effect]:
         """Publish a stored output of a job. The caller signals `FileAdded` once it is final.
 
         Args:
             other: The node that keeps the file's other copy, from which this one can be repaired.
+            is_foreign: Whether the job is another operator's. The caller must then have checked
+                `fits_beside_own`, and that the name is not one that `is_own`.
         """
-        return self._put(self._stamped(file, copy, now), now, other)
+        return self._put(self._stamped(file, copy, now), now, other, is_foreign=is_foreign)
 
     def _stamped(
         self, file: FilePublished | OutputFile, copy: Literal[1, 2] | None, now: Instant
@@ -331,7 +364,14 @@ class PublishedFiles:
         dated_at = now if abs(now - stamp) >= SECOND else None
         return PublishedFile(file.name, file.cid, file.size, stamp, copy, dated_at)
 
-    def _put(self, file: PublishedFile, now: Instant, other: NodeId | None = None) -> list[Effect]:
+    def _put(
+        self,
+        file: PublishedFile,
+        now: Instant,
+        other: NodeId | None = None,
+        *,
+        is_foreign: bool = False,
+    ) -> list[Effect]:
         """Add a file. Its blob is pinned first, since a file that it displaces may share it."""
         steady = self._router.steady.read(now)
         earlier = self.get(file.name)
@@ -340,6 +380,7 @@ class PublishedFiles:
             self._bury(earlier, steady)
             effects.append(BlobUnwanted(earlier.cid))
         effects += self._set_other_holder(file.name, other)
+        effects += [self._foreign.put(file)] if is_foreign else self._unmark(file.name)
         return effects + self._make_room(file.name, None, steady)
 
     def _remove(self, name: str, steady: Instant) -> list[Effect]:
@@ -347,8 +388,11 @@ class PublishedFiles:
         if file is None:
             return []
         self._bury(file, steady)
-        forgotten = self._set_other_holder(name, None)
+        forgotten = [*self._set_other_holder(name, None), *self._unmark(name)]
         return [self._table.remove(name), *forgotten, BlobUnwanted(file.cid)]
+
+    def _unmark(self, name: str) -> list[Effect]:
+        return [self._foreign.remove(name)] if name in self._foreign.files else []
 
     def _set_other_holder(self, name: str, node: NodeId | None) -> list[Effect]:
         if node is not None:

@@ -81,6 +81,7 @@ def next_attempt(
         retry_of=first_id(view),
         long_id=view.row.long_id,
         user=view.row.user,
+        owner=view.row.owner,
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")

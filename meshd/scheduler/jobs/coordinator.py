@@ -41,6 +41,7 @@ from meshd.scheduler.jobs.job_log import JobLog
 from meshd.scheduler.jobs.last_voters import LastVoters
 from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.lifecycle import JobEvent, JobState
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import (
     end_of,
     end_row,
@@ -90,6 +91,7 @@ from protocols.job import (
     Leased,
     Overdue,
     Renew,
+    Requester,
     ResultStored,
     ResultUnavailable,
     ShardMessage,
@@ -128,9 +130,11 @@ class JobCoordinator:
         placement: UserFunction | None = None,
         is_revoked: Callable[[NodeId], bool] = lambda node: False,
         repairs: Repairs | None = None,
+        ownership: Ownership | None = None,
     ) -> None:
         self._me = me
         self._is_revoked = is_revoked
+        self._ownership = ownership or Ownership(me)
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
@@ -243,6 +247,7 @@ class JobCoordinator:
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
         row = replace(row, user=event.user or None, ahead_ns=self.store.steady.ahead_ns or None)
+        row = replace(row, owner=self._ownership.owner(self._me))
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
         job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
@@ -306,10 +311,10 @@ class JobCoordinator:
         # Send the offers first, because running the shards takes longer than replicating the job.
         return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
 
-    def cancel(self, name: JobId, now: Instant) -> list[Effect]:
+    def cancel(self, name: JobId, now: Instant, by: Requester | None = None) -> list[Effect]:
         """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
         job = self.store.running.get(name)
-        return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now)
+        return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now, by=by)
 
     def forget(self, name: JobId) -> list[Effect]:
         """Delete an ended job and its stored rows. A running job is left alone."""
@@ -638,6 +643,7 @@ class JobCoordinator:
         if known is not None:  # This node led the job before a restart and is resuming it.
             return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
         row = job_row_from(event.rows)
+        row = replace(row, owner=self._ownership.owner(row.home, row.owner))
         if row.home != self._me:  # The deadline is a date, which a doubtful jump must not reach.
             steady = self.store.steady
             row = replace(row, ahead_ns=steady.ahead_ns - (now - steady.earliest(now)) or None)
@@ -723,9 +729,10 @@ class JobCoordinator:
         code: str,
         now: Instant,
         cause: JobEvent = JobEvent.STOPPED,
+        by: Requester | None = None,
     ) -> list[Effect]:
         """End a job immediately or, if it is replicated, propose the end to its Raft group."""
-        row = replace(job.row, status=status, code=code, ended_at=now)
+        row = replace(job.row, status=status, code=code, ended_at=now, cancelled_by=by)
         self.store.begin_ending(job, cause)
         self.queue.remove(job, now)
         if self._replicator and self._is_replicated(job):
@@ -740,6 +747,8 @@ class JobCoordinator:
         if job.awaits_acceptance:
             reports.append(ReportJob(job.name, "refused", code=row.code))
         effects: list[Effect] = [self.store.end(job, row), *reports]
+        if row.cancelled_by is not None:
+            effects.append(Note("job-cancelled", {"job": job.name, **row.cancelled_by.log_fields}))
         code = row.code if row.code in JOB_END_CODES else JOB_ENDED
         for shard, _ in job.rows_held():
             effects += self._leases.release(job, shard, code, now)

@@ -120,6 +120,8 @@ class _Made:
     refusals: dict[NodeId, str] = field(default_factory=dict)
     """The nodes that keep no second copy, each with the reason."""
     is_published: bool = False
+    is_foreign: bool = False
+    """Whether the job belongs to another operator than this node's."""
 
     def forget_second(self) -> None:
         self.second = None
@@ -248,7 +250,25 @@ class Publications:
             return [self._reply(source, refusal, now)]
         made.outputs = ShardOutputs(request.job, request.result, self._me)
         made.lease = lease
+        made.is_foreign = self._is_foreign(source, request)
         return self._proceed(made, request.copies, now)
+
+    def _is_foreign(self, leader: NodeId, request: PublishOutputs) -> bool:
+        """Return whether a job is another operator's, by this node's record of it or its leader.
+
+        Another operator's leader is not believed if it calls a job this operator's.
+        """
+        scheduler = self._scheduler
+        ownership = scheduler.ownership
+        own = ownership.owner(self._me)
+        if own is None:
+            return False
+        if request.owner not in (None, own):
+            return True
+        replica = scheduler.replicator.replicas.get(request.job)
+        if replica is not None and replica.home and leader in replica.raft.others:
+            return not ownership.has_say(self._me, replica.home, request.owner)
+        return not ownership.has_say(self._me, leader)
 
     def _proceed(self, made: _Made, copies: int, now: Instant) -> list[Effect]:
         """Have the next page of a run's files copied or, after the last, publish them here."""
@@ -262,27 +282,53 @@ class Publications:
             made.forget_second()
         effects: list[Effect] = []
         code = "ok"
-        message = "" if made.is_published else self._lack_of_room(made.outputs, made.files)
-        if message:
-            code = "files-full"
+        message = ""
+        refusal = (
+            None
+            if made.is_published
+            else self._refusal(made.outputs, made.files, is_foreign=made.is_foreign)
+        )
+        if refusal:
+            code, message = refusal
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made, shard.offer.sink, now)
             if made.second is not None:
                 request = CopyOutputs(
-                    made.outputs, made.copied_pages, guardians, made.made_at, kept_at, page
+                    made.outputs,
+                    made.copied_pages,
+                    guardians,
+                    made.made_at,
+                    kept_at,
+                    page,
+                    made.is_foreign or None,
                 )
                 return [self._send(made.second, request, now)]
             if not made.refusals and self._possible_holders():
                 return []  # They are all out of reach. The coordinator will ask again.
             code = "no-second-holder"
-            reasons = ", ".join(sorted({*made.refusals.values()})) or "none of 0.5.0 is known"
+            unknown = "none of 0.5.0 is known that has the same operator"
+            reasons = ", ".join(sorted({*made.refusals.values()})) or unknown
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
             made.is_published = True
             publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, ())
-            effects = self._publish(publication, made.files, made.second, now)
+            effects = self._publish(
+                publication, made.files, made.second, now, is_foreign=made.is_foreign
+            )
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
+
+    def _refusal(
+        self, outputs: ShardOutputs, files: tuple[OutputFile, ...], *, is_foreign: bool
+    ) -> tuple[str, str] | None:
+        """Return the code and the message with which a run's files are refused, or None."""
+        if is_foreign and any(self._files.is_own(file.name) for file in files):
+            return "name-taken", "a file of its node's operator has the name; change `publish`"
+        if is_foreign and not self._files.fits_beside_own(files):
+            message = "its node belongs to another operator, whose files leave no room"
+            return "files-full", f"{message}; choose other nodes with `placement.operator`"
+        message = self._lack_of_room(outputs, files)
+        return ("files-full", message) if message else None
 
     def _lack_of_room(self, outputs: ShardOutputs, files: tuple[OutputFile, ...]) -> str:
         """Return why this node has no room for the files of a run, or "" if it has.
@@ -303,9 +349,10 @@ class Publications:
         return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
 
     def _possible_holders(self) -> list[NodeId]:
-        """Return the other known nodes whose release can keep a second copy."""
+        """Return the other known nodes of this operator whose release can keep a second copy."""
         members = self._router.directory.members.items()
-        return [node for node, each in members if node != self._me and V5 in each.presence.features]
+        able = (node for node, each in members if node != self._me and V5 in each.presence.features)
+        return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
     def _second_holder(self, made: _Made, sink: NodeId | None, now: Instant) -> NodeId | None:
         """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
@@ -379,7 +426,9 @@ class Publications:
             publication = UnsettledOutputs(
                 request.outputs, request.page, request.guardians, kept_at, ()
             )
-            effects = self._publish(publication, request.files, maker, now)
+            effects = self._publish(
+                publication, request.files, maker, now, is_foreign=bool(request.is_foreign)
+            )
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
         return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
 
@@ -394,7 +443,8 @@ class Publications:
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
             if file.date > made_at and file not in repeated:
                 return "name-taken"
-        return "files-full" if self._lack_of_room(request.outputs, request.files) else ""
+        refusal = self._refusal(request.outputs, request.files, is_foreign=bool(request.is_foreign))
+        return refusal[0] if refusal else ""
 
     # --- publications in doubt ------------------------------------------------------------------
 
@@ -404,6 +454,8 @@ class Publications:
         files: tuple[OutputFile, ...],
         other: NodeId | None,
         now: Instant,
+        *,
+        is_foreign: bool,
     ) -> list[Effect]:
         """Publish files, in place of those of an earlier run of the shard that are in doubt.
 
@@ -419,7 +471,7 @@ class Publications:
             effects += [FileRemoved(file.name) for file in stale if file.name not in names]
         for file in files:
             effects += self._files.put_output(
-                file, FIRST_COPY if is_maker else SECOND_COPY, now, other
+                file, FIRST_COPY if is_maker else SECOND_COPY, now, other, is_foreign=is_foreign
             )
             self._router.blob_holders.add(file.cid, self._me)
         published = tuple(filter(None, (self._files.get(file.name) for file in files)))

@@ -43,7 +43,8 @@ class Publishing:
         self._asked_at[lease] = now
         if len(self._asked_at) > PUBLISHING_MAX:
             del self._asked_at[next(iter(self._asked_at))]
-        request = PublishOutputs(*lease, job.shard_of(number), job.row.spec.publish_copies or 1)
+        copies = job.row.spec.publish_copies or 1
+        request = PublishOutputs(*lease, job.shard_of(number), copies, job.row.owner)
         return [self._messenger.send(holder, request, now)]
 
     def on_published(self, job: ActiveJob, number: int) -> None:

@@ -16,11 +16,13 @@ import msgspec
 
 from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
-from meshd.core import Effect, Note, Persist
+from meshd.core import Effect, Persist
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.identity import IDENTITY_MARK
+from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.removal_log import RemovalLog
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
@@ -29,7 +31,7 @@ from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.features import V5
-from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs
+from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs, Requester
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
 REMOVAL_ROW = "removal/"
@@ -72,6 +74,7 @@ class JobRemovals:
         coordinator: JobCoordinator,
         replicator: JobReplicator,
         sink: Sink,
+        ownership: Ownership,
     ) -> None:
         self._me = me
         self._router = router
@@ -79,6 +82,8 @@ class JobRemovals:
         self._coordinator = coordinator
         self._replicator = replicator
         self._sink = sink
+        self._ownership = ownership
+        self.log = RemovalLog()
         self._messenger = JobMessenger(me, "rm", router.pace)
         self._pending: dict[NodeId, dict[JobId, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
@@ -108,7 +113,13 @@ class JobRemovals:
     def is_in_charge(self, job: JobId) -> bool:
         """Return whether this node may remove a job everywhere, as its home or its coordinator."""
         led = self._coordinator.names()
-        return any(view.row.home == self._me or view.job in led for view in self._views(job))
+        views = self._views(job)
+        is_responsible = any(view.row.home == self._me or view.job in led for view in views)
+        return is_responsible and self._has_say(self._me, views)
+
+    def _has_say(self, node: NodeId, views: list[JobView]) -> bool:
+        """Judge a node by a job's earliest attempt, since release 0.5.0 lets any leader retry."""
+        return self._ownership.has_say(node, views[0].row.home, views[0].row.owner)
 
     def results(self, job: JobId) -> list[ResultRow]:
         """Return the results that a removal of a job on this node would delete here."""
@@ -132,14 +143,15 @@ class JobRemovals:
     def next_deadline(self) -> Instant | None:
         return self._timers.next_deadline()
 
-    def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
+        self.log.restore(rows)
         own = (row for row in rows if row[0].startswith(REMOVAL_ROW))
         for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
             job, _, node = key.removeprefix(REMOVAL_ROW).rpartition("/")
             self._pending.setdefault(NodeId(node), {})[JobId(job)] = at
             self._timers.set(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
 
-    def remove(self, job: JobId, now: Instant) -> list[Effect]:
+    def remove(self, job: JobId, now: Instant, user: str | None = None) -> list[Effect]:
         """Delete a job unless it is running. A node that is not in charge deletes only results.
 
         If this node has no record of the latest attempt, the results are deleted regardless. The
@@ -147,28 +159,39 @@ class JobRemovals:
 
         Args:
             job: The identity of the job's first attempt.
+            user: The user who asks, as in `Requester`.
         """
         views = self._views(job)
         if views and views[-1].row.status is JobStatus.RUNNING:
             return []
-        if not self.is_in_charge(job):
-            return self._sink.forget_attempts(job, self._homes(job, views))
-        return persist_first([*self._tell_others(job, views, now), *self._delete(job, views, now)])
+        if self.is_in_charge(job):
+            effects = [*self._tell_others(job, views, now), *self._delete(job, views, now)]
+        else:
+            effects = self._sink.forget_attempts(job, self._homes(job, views))
+        logged = self.log.add(job, Requester(self._me, user)) if effects else []
+        return persist_first([*effects, *logged])
 
     def on_request(self, source: NodeId, request: RemoveJobs, now: Instant) -> list[Effect]:
         """Delete the jobs that their home or a guardian has removed, and acknowledge all."""
         effects: list[Effect] = []
+        requesters = dict(zip(request.jobs, request.by or (), strict=False))
         for job in request.jobs:
-            views = self._views(job)
-            if not views or self._is_namesake(job, source, views):
-                effects += self._delete_results(job, source, now)
-            if not views or not self._may_remove(source, views):
-                continue
-            if any(view.row.home == self._me for view in views):  # The sink heeds only the home.
-                effects += self._tell_others(job, views, now)
-            effects += self._delete(job, views, now)
+            if deleted := self._remove_for(source, job, now):
+                effects += [*deleted, *self.log.add(job, requesters.get(job, Requester(source)))]
         answer = self._messenger.send(source, JobsRemoved(request.jobs), now)
         return persist_first([*effects, answer])
+
+    def _remove_for(self, source: NodeId, job: JobId, now: Instant) -> list[Effect]:
+        """Delete as much of a job as another node may ask for."""
+        effects: list[Effect] = []
+        views = self._views(job)
+        if not views or self._is_namesake(job, source, views):
+            effects += self._forget_results(job, {source}, now)  # Other homes may use the same id.
+        if not views or not self._may_remove(source, views):
+            return effects
+        if any(view.row.home == self._me for view in views):  # The sink heeds only the home.
+            effects += self._tell_others(job, views, now)
+        return [*effects, *self._delete(job, views, now)]
 
     def on_removed(self, source: NodeId, removed: JobsRemoved, now: Instant) -> list[Effect]:
         """Forget the removals that a node has acknowledged, and send it the next ones."""
@@ -198,7 +221,8 @@ class JobRemovals:
         if node in self._router.directory.members and V5 not in advertised_by(self._router, node):
             return []
         jobs = tuple(islice(self._pending[node], REMOVED_AT_ONCE_MAX))
-        return [self._messenger.send(node, RemoveJobs(jobs), now)]
+        by = tuple(self.log.by_job.get(job, Requester(self._me)) for job in jobs)
+        return [self._messenger.send(node, RemoveJobs(jobs, by), now)]
 
     def _views(self, job: JobId) -> list[JobView]:
         """Return the attempts at a job of which this node has a record, the latest last."""
@@ -224,6 +248,8 @@ class JobRemovals:
         """Return whether a node may have a job deleted here. Only the home knows better than a
         record that shows the job running.
         """
+        if not self._has_say(source, views):
+            return False
         latest = views[-1]
         if latest.row.status is JobStatus.RUNNING:
             return source == latest.row.home
@@ -264,12 +290,7 @@ class JobRemovals:
         for view in views:
             self._remember(view.job, view.row.home, view.row.deadline, now)
             effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
-        return [*effects, *results, Note("job-removed", {"job": job})]
-
-    def _delete_results(self, job: JobId, home: NodeId, now: Instant) -> list[Effect]:
-        """Delete only one home's results, because another home's job may have the same id."""
-        effects = self._forget_results(job, {home}, now)
-        return [*effects, Note("job-removed", {"job": job})] if effects else []
+        return [*effects, *results]
 
     def _forget_results(self, job: JobId, homes: set[NodeId] | None, now: Instant) -> list[Effect]:
         """Delete a job's results from these homes, or from all, and remember their attempts."""

@@ -10,6 +10,7 @@ from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.placement.messenger import PUSHED_MAX
@@ -55,8 +56,7 @@ class ReplicatedJob:
     is_seeded: bool = False
     """Whether the first members skipped the learner stage, and so may lack the job's blobs."""
     membership: MembershipChange = field(default_factory=MembershipChange)
-    features: frozenset[str] = frozenset()
-    """The protocol features that a node must support to become a guardian of this job."""
+    needs: GuardianNeeds = field(default_factory=GuardianNeeds)
 
     strangers: tuple[NodeId, ...] = ()
     """The latest nodes that have sent rows of a different job with the same id."""

@@ -29,10 +29,11 @@ from meshd.scheduler.jobs.states import (
 )
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY
-from protocols.appended import shortened
+from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
 from protocols.errors import UNREADABLE
 from protocols.guard import Incarnation, Row, Term
+from protocols.job import Requester
 from protocols.types import JobId, NodeId
 
 JOB_KEY = "job/"
@@ -64,12 +65,13 @@ first leader's epochs are 1, 2, 3 and so on.
 """
 
 
-class JobEnd(msgspec.Struct, frozen=True, array_like=True):
+class JobEnd(LastFieldOptional, frozen=True):
     """The replicated record of a job's final status, error code and end time."""
 
     status: JobStatus
     code: str
     ended_at: Nanoseconds
+    cancelled_by: Requester | None = None
 
 
 job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
@@ -142,7 +144,8 @@ def founders_row(incarnations: Mapping[NodeId, Incarnation]) -> dict[str, bytes]
 
 def end_row(row: JobRow) -> dict[str, bytes]:
     """Return the replicated row that records how and when a job ended."""
-    return {END_KEY: msgspec.msgpack.encode(JobEnd(row.status, row.code, row.ended_at))}
+    end = JobEnd(row.status, row.code, row.ended_at, row.cancelled_by)
+    return {END_KEY: msgspec.msgpack.encode(shortened(end))}
 
 
 # --- checked before they are stored ---------------------------------------------------------------
@@ -300,7 +303,9 @@ def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
     if END_KEY not in rows:
         return row
     end = job_ends.decode(rows[END_KEY])
-    return replace(row, status=end.status, code=end.code, ended_at=end.ended_at)
+    return replace(
+        row, status=end.status, code=end.code, ended_at=end.ended_at, cancelled_by=end.cancelled_by
+    )
 
 
 def view_of(name: JobId, rows: Mapping[str, bytes]) -> JobView:

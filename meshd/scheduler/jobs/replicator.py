@@ -26,6 +26,7 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
+from meshd.scheduler.jobs.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.incarnation import GuardianMemory
 from meshd.scheduler.jobs.job import ActiveJob
@@ -45,7 +46,7 @@ from meshd.scheduler.jobs.replicated_rows import (
     view_of,
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from meshd.scheduler.placement.constraints import advertised_by, missing_features
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
@@ -56,7 +57,7 @@ from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import V5, features_of
+from protocols.features import V5
 from protocols.guard import (
     AppendReply,
     AppendRows,
@@ -315,8 +316,8 @@ class JobReplicator:
                 members would block the job.
         """
         wanted = job.row.spec.guardians or REPLICAS
-        features = features_of(job.row.spec)
-        others = self._candidates(features, (), job.deadline, now) if wanted > 1 else []
+        needs = GuardianNeeds.from_row(job.row)
+        others = self._candidates(needs, (), job.deadline, now) if wanted > 1 else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(wanted, len(others) + 1 - len(others) % 2)
         if wanted == 1 or len(self.live) >= REPLICATED_JOBS_MAX:
@@ -332,7 +333,7 @@ class JobReplicator:
         replica = self._add(job.name)
         replica.membership.wanted = wanted
         replica.leads = True
-        replica.features = features
+        replica.needs = needs
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
         replica.allow_for_copy(self._router, self._me, first[0], job.copied_bytes, now)
@@ -705,9 +706,9 @@ class JobReplicator:
         replica.reported_rows.update(rows)
         if is_new_leader:
             replica.leads = True
-            spec = job_row_from(raft.rows).spec
-            replica.membership.wanted = spec.guardians or REPLICAS
-            replica.features = features_of(spec)
+            row = job_row_from(raft.rows)
+            replica.membership.wanted = row.spec.guardians or REPLICAS
+            replica.needs = GuardianNeeds.from_row(row)
             checkpoints = replica.take_checkpoints()
             self._events.append(BecameLeader(name, rows, raft.hard_state.term, checkpoints))
         elif rows:
@@ -717,7 +718,7 @@ class JobReplicator:
         """Grow a job's Raft group to the wanted size, and replace members that are lost."""
 
         def find(taken: Collection[NodeId]) -> list[NodeId]:
-            return self._candidates(replica.features, taken, replica.raft.hard_state.ends_at, now)
+            return self._candidates(replica.needs, taken, replica.raft.hard_state.ends_at, now)
 
         before = replica.raft.others
         is_due = now >= replica.membership.look_at
@@ -731,12 +732,12 @@ class JobReplicator:
         return [*pushed, *self._after(name, replica, output, now)]
 
     def _candidates(
-        self, features: frozenset[str], taken: Collection[NodeId], ends_at: Instant, now: Instant
+        self, needs: GuardianNeeds, taken: Collection[NodeId], ends_at: Instant, now: Instant
     ) -> list[NodeId]:
         """Return the best nodes that could become guardians, as many as a job can need."""
         router = self._router
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
-        able = (node for node in ranked if not missing_features(router, node, features))
+        able = (node for node in ranked if needs.admits(router, node))
         able = (node for node in able if not router.outages.is_retiring(node, now))
         led = self._table.led_groups
         able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._runs_v5(n))

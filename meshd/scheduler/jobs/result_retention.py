@@ -41,11 +41,31 @@ expired_rows = msgspec.msgpack.Decoder(ExpiredResults)
 """The decoder of an `ExpiredResults` row."""
 
 
+class _EndedJobs:
+    """A set of ended jobs with results, and the total size of those."""
+
+    def __init__(self) -> None:
+        self.by_age = Timers[JobId]()
+        """The jobs, by the steady time of their latest result."""
+        self.total_bytes = 0
+        self._bytes: dict[JobId, int] = {}
+
+    def add(self, job: JobId, stored_at: Instant, size_bytes: int) -> None:
+        self.by_age.set(job, stored_at)
+        self._bytes[job] = size_bytes
+        self.total_bytes += size_bytes
+
+    def discard(self, job: JobId) -> None:
+        self.by_age.set(job, None)
+        self.total_bytes -= self._bytes.pop(job, 0)
+
+
 class ResultRetention:
     """Applies a user's `Retention` to the results of ordinary jobs at their sink.
 
     A job's results go together, and are as old as the latest of them. Nothing is deleted while an
     event is handled, only by a timer, so whoever is told that a job has ended finds its results.
+    The results of other operators get only the room that those of this node's operator leave.
 
     Args:
         sizes: A live view of the size of each stored blob.
@@ -60,10 +80,8 @@ class ResultRetention:
         self._sizes = sizes
         self._unsettled = Timers[JobId]()
         """The steady time at which each job with results that may be running is checked again."""
-        self._ended = Timers[JobId]()
-        """The ended jobs with results, by the steady time of the latest."""
-        self._bytes: dict[JobId, int] = {}
-        self._total_bytes = 0
+        self._own = _EndedJobs()
+        self._foreign = _EndedJobs()
         self._expired: OrderedDict[JobId, ExpiredResults] = OrderedDict()
         self._steady_now: Instant = 0
         """The steady time of the latest event, before which no timer is set."""
@@ -93,7 +111,8 @@ class ResultRetention:
     def next_deadline(self) -> Instant | None:
         if not self._retention:
             return None
-        times = [at for at in (self._unsettled.next_deadline(), self._due_at()) if at is not None]
+        due = map(self._due_at, (self._own, self._foreign))
+        times = [at for at in (self._unsettled.next_deadline(), *due) if at is not None]
         return self._steady.mission_time(max(self._steady_now, min(times))) if times else None
 
     def wake(self, now: Instant) -> list[Effect]:
@@ -102,26 +121,31 @@ class ResultRetention:
         steady = self._steady_now
         for job in self._unsettled.pop_due(steady):
             self._review(job, now)
+        return [*self._expire_due(self._own, now), *self._expire_due(self._foreign, now)]
+
+    def _expire_due(self, ended: _EndedJobs, now: Instant) -> list[Effect]:
+        steady = self._steady_now
         effects: list[Effect] = []
-        while (due_at := self._due_at()) is not None and due_at <= steady:
-            expiry = self._retention.expiry(self._ended.next_deadline() or 0)
-            job = self._ended.pop()
-            self._total_bytes -= self._bytes.pop(job)
+        while (due_at := self._due_at(ended)) is not None and due_at <= steady:
+            expiry = self._retention.expiry(ended.by_age.next_deadline() or 0)
+            job = ended.by_age.pop()
+            ended.discard(job)
             if self._sink.has_ended(job, now):
                 effects += self._expire(job, "age" if expiry and expiry <= steady else "size")
             else:  # It has been retried.
                 self._review(job, now)
         return effects
 
-    def _due_at(self) -> Instant | None:
+    def _due_at(self, ended: _EndedJobs) -> Instant | None:
         """Return the steady time at which the oldest job's results must be deleted, or None."""
-        oldest_at = self._ended.next_deadline()
+        oldest_at = ended.by_age.next_deadline()
         if oldest_at is None:
             return None
         expiry = self._retention.expiry(oldest_at)
-        if not 0 < self._retention.size_bytes < self._total_bytes:
+        used_bytes = ended.total_bytes + (self._own.total_bytes if ended is self._foreign else 0)
+        if not 0 < self._retention.size_bytes < used_bytes:
             return expiry
-        due_at = oldest_at + (NEWEST_NS if len(self._ended) == 1 else 0)
+        due_at = oldest_at + (NEWEST_NS if len(ended.by_age) == 1 else 0)
         return min(due_at, expiry or due_at)
 
     def _on_change(self, attempt: JobId) -> None:
@@ -129,8 +153,8 @@ class ResultRetention:
         if self._sink.is_managed(attempt):  # A child's id may begin with its parent's and "~".
             return
         job = JobId(attempt.partition("~")[0])
-        self._ended.set(job, None)
-        self._total_bytes -= self._bytes.pop(job, 0)
+        self._own.discard(job)
+        self._foreign.discard(job)
         self._unsettled.set(job, self._steady_now + SECOND)
 
     def _review(self, job: JobId, now: Instant) -> None:
@@ -142,9 +166,8 @@ class ResultRetention:
         stored_at = max(row.stored_at or 0 for row in rows)
         if self._sink.has_ended(job, now):
             cids = {cid for row in rows for cid in row.cids}
-            self._bytes[job] = sum(self._sizes.get(cid, 0) for cid in sorted(cids))
-            self._total_bytes += self._bytes[job]
-            self._ended.set(job, stored_at)
+            ended = self._foreign if all(row.is_foreign for row in rows) else self._own
+            ended.add(job, stored_at, sum(self._sizes.get(cid, 0) for cid in sorted(cids)))
         else:
             self._unsettled.set(job, steady + min(max(SECOND, steady - stored_at), REVIEW_MAX_NS))
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 import protocols
@@ -64,6 +65,7 @@ from meshd.scheduler.jobs.identity import (
     meant_by_id,
 )
 from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.replica import ReplicatedJob
@@ -102,6 +104,7 @@ from protocols.job import (
     Release,
     RemoveJobs,
     Renew,
+    Requester,
     ResultReady,
     ResultUnavailable,
     Steal,
@@ -162,6 +165,7 @@ class Scheduler:
         self._receipts = receipts
         self._router = router
         self._trust = trust
+        self.ownership = Ownership(me, trust)
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
         self.gaps = self.loads.gaps
@@ -178,6 +182,7 @@ class Scheduler:
             placement,
             trust.is_revoked,
             repairs,
+            self.ownership,
         )
         self.runner = self._new_runner(policy)
         self._add_sink(blobs, retention)
@@ -196,11 +201,13 @@ class Scheduler:
         router = self._router
         me = self._me
         hops = self._receipts.take_result_hops
-        self.sink = Sink(me, hops, router.pace, self._has_ended, router.steady, self._repairs)
+        self.sink = Sink(
+            me, hops, router.pace, self._has_ended, router.steady, self._repairs, self.ownership
+        )
         sizes = blobs.pins.sizes if blobs else {}
         self.retention = ResultRetention(retention, self.sink, router.steady, sizes)
         self.removals = JobRemovals(
-            me, router, self.gaps, self.coordinator, self.replicator, self.sink
+            me, router, self.gaps, self.coordinator, self.replicator, self.sink, self.ownership
         )
         if blobs:
             blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
@@ -305,6 +312,11 @@ class Scheduler:
         """Return how well a job is protected against lost disks, or None if it is unknown here."""
         known = self._coordinated(job) or self.replicator.find(job)
         return None if known is None else self.replicator.durability(job, known.row.spec)
+
+    def has_say(self, node: NodeId, job: JobId) -> bool:
+        """Return whether a job is known here, and a user's request at `node` counts for it."""
+        row = self._row_of(job)
+        return row is not None and self.ownership.has_say(node, row.home, row.owner)
 
     def _identities(self, job: JobId) -> list[JobId]:
         """Return an id, and each of its identities of which this node has any record."""
@@ -455,37 +467,42 @@ class Scheduler:
                 if given and self._is_taken(given):
                     return [ReportJob(job, "refused", code=JOB_EXISTS)]
                 return self.coordinator.submit(event, now)
+            case JobRetried(job=job) | JobCancelled(job=job) if not self.has_say(self._me, job):
+                return []
             case JobRetried(job=job):
                 view = self.find(job)
                 return [] if view is None else self._retry(view, now)
-            case JobCancelled(job=job):
-                return self._cancel(job, now)
-            case JobForgotten(job=job, everywhere=True):
-                return self.removals.remove(job, now)
+            case JobCancelled(job=job, user=user):
+                return self._cancel(job, None if user is UNSET else user, now)
+            case JobForgotten(job=job, everywhere=True, user=user):
+                return self.removals.remove(job, now, None if user is UNSET else user)
             case JobForgotten(job=job):
                 return [*self.coordinator.forget(job), *self.sink.forget(job)]
 
-    def _cancel(self, job: JobId, now: Instant) -> list[Effect]:
+    def _cancel(self, job: JobId, user: str | None, now: Instant) -> list[Effect]:
         """Cancel a job or, on a follower, forward the request. The requester retries if it is lost.
 
         All other guardians get it, because a follower may not know which of them leads.
         """
         replica = self.replicator.live.get(job)
         if replica is None or self._coordinated(job) is not None:
-            return self.coordinator.cancel(job, now)
-        request = CancelRequest(job, replica.raft.hard_state.ends_at)
+            by = None if user is None else Requester(self._me, user)
+            return self.coordinator.cancel(job, now, by)
+        request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
         nodes = (node for node in replica.raft.others if V5 in advertised_by(self._router, node))
         return [self._messenger.send(node, request, now) for node in nodes]
 
     def _on_cancel_request(
         self, source: NodeId, request: CancelRequest, now: Instant
     ) -> list[Effect]:
-        """Cancel a job that this node leads, if the request comes from one of its guardians."""
+        """Cancel a job that this node leads, if a guardian of its own operator asks."""
         replica = self.replicator.live.get(request.job)
         if replica is None or source not in replica.raft.others:
             return []
         is_same_job = request.ends_at == replica.raft.hard_state.ends_at
-        return self.coordinator.cancel(request.job, now) if is_same_job else []
+        if not (is_same_job and self.has_say(source, request.job)):
+            return []
+        return self.coordinator.cancel(request.job, now, Requester(source, request.user))
 
     def _retry(self, view: JobView, now: Instant) -> list[Effect]:
         """Start a job's next attempt, which also makes its damaged results on this node again."""

@@ -12,6 +12,7 @@ from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, stem_of
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -66,7 +67,10 @@ class Sink:
         has_ended: Callable[[JobId], bool | None] = lambda job: None,
         steady: SteadyClock | None = None,
         repairs: Repairs | None = None,
+        ownership: Ownership | None = None,
     ) -> None:
+        self._me = me
+        self._ownership = ownership or Ownership(me)
         self.on_change: Callable[[JobId], None] = lambda job: None
         self._steady = steady or SteadyClock()
         self._repairs = repairs
@@ -198,7 +202,7 @@ class Sink:
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
         if len(self.rows) + len(self.expected) >= RESULTS_MAX:
-            evicted = self._evict(ready.job, now)
+            evicted = self._evict(ready.job, now, is_foreign=self._is_foreign(scheduler, ready))
             if not evicted:
                 return [self._unavailable(scheduler, ready, "sink-full", now)]
             return [*evicted, *self.on_ready(scheduler, ready, now)]
@@ -216,6 +220,11 @@ class Sink:
         ]
         # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
         return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
+
+    def _is_foreign(self, scheduler: NodeId, ready: ResultReady) -> bool:
+        """Return whether a result is another operator's. Its leader stands for an unknown home."""
+        leaders = self._ownership.owner(scheduler)
+        return self._ownership.is_stranger(self._me, ready.home or scheduler, leaders)
 
     def _count_results(self, job: JobId) -> int:
         """Return the number of sound results of an attempt at a job, and of the other attempts."""
@@ -284,16 +293,21 @@ class Sink:
                 self._lacking.pop(cid, None)
         return scheduler, ready
 
-    def _evict(self, arriving: JobId, now: Instant) -> list[Effect]:
-        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`."""
+    def _evict(self, arriving: JobId, now: Instant, *, is_foreign: bool) -> list[Effect]:
+        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`.
+
+        Other operators' results go first, and only they make room for one that `is_foreign`.
+        """
+        own = {job for (job, _), row in self.rows.items() if not row.is_foreign}
         stored_at = {
             job: max(row.stored_at or 0 for row in rows.values())
             for job, rows in self.by_job.items()
+            if not (is_foreign and job in own)
         }
         effects: list[Effect] = []
         jobs = 0
         before = len(self.rows)
-        for job in sorted(stored_at, key=lambda job: (stored_at[job], job)):
+        for job in sorted(stored_at, key=lambda job: (job in own, stored_at[job], job)):
             if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
                 break
             is_needed = job.partition("~")[0] == arriving.partition("~")[0]
@@ -317,6 +331,8 @@ class Sink:
             )
             if ready.priority == URGENT_PRIORITY:
                 row = msgspec.structs.replace(row, urgent=True)
+            if self._is_foreign(scheduler, ready):
+                row = msgspec.structs.replace(row, is_foreign=True)
             row = msgspec.structs.replace(row, stored_at=self._steady.read(now))
             effects.append(self._keep(*key, row))
             self.on_change(ready.job)

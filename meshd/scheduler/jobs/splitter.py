@@ -31,7 +31,7 @@ from meshd.scheduler.jobs.split import (
 )
 from meshd.scheduler.jobs.states import IDLE, Phase
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.constraints import missing_features, regions_of
+from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
@@ -178,10 +178,16 @@ class Splitter:
         return effects
 
     def _can_host(self, job: ActiveJob, site: int) -> bool:
-        """Return False if the node at a site is known to lack a feature that the job needs."""
+        """Return False if the node at a site is known to lack a feature that the job needs.
+
+        Another operator's node declines every child, so it is not even shown a confined job.
+        """
         node = self._router.directory.node_at(site)
         if node is None or node not in self._router.directory.members:
             return True
+        is_foreign = operator_of(self._router, node) != operator_of(self._router, self._me)
+        if is_foreign and job.row.spec.placement.operator:
+            return False
         return not missing_features(self._router, node, features_of(job.row.spec))
 
     def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:

@@ -16,7 +16,7 @@ from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import EPOCH_LIMIT, Job_, Name, Nanoseconds, Node_, ShardIndex
 from protocols.guard import InputsDigest
-from protocols.job import OutFiles, ResultStored, Traffic
+from protocols.job import OutFiles, Requester, ResultStored, Traffic
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.reservations import (
@@ -100,7 +100,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 6
+    optional_items = 8
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -128,6 +128,10 @@ class JobRow(LastFieldOptional, frozen=True):
     """The reservations of `spec` while the row is encoded (see `encode_job_row`); else None."""
     ahead_ns: ClockOffset | None = None
     """The offset of the coordinator's steady clock at which `deadline` is right, or None for 0."""
+    owner: Node_ | None = None
+    """The operator to which the job belongs (see `ownership`), or None if none was recorded."""
+    cancelled_by: Requester | None = None
+    """The party that has cancelled the job, or None if no user is known to have done so."""
 
     @property
     def deadline(self) -> Instant:
@@ -207,7 +211,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
-    optional_items = 4
+    optional_items = 5
 
     output: Cid
     name: str
@@ -228,6 +232,8 @@ class ResultRow(LastFieldOptional, frozen=True):
     """
     urgent: bool | None = None
     """True if the program has marked the result as urgent, otherwise None."""
+    is_foreign: bool | None = None
+    """True if the job belongs to another operator than this node's, otherwise None."""
 
     @property
     def cids(self) -> tuple[Cid, ...]:

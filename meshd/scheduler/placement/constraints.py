@@ -157,17 +157,8 @@ class PlacementConstraints:
     def group_of(self, spec: PlacementSpec, node: NodeId) -> object:
         """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
         if spec.spread == "operators":
-            return self._operator_of(node) or node
+            return operator_of(self._router, node) or node
         return plane_of(self._router, node)
-
-    def _operator_of(self, node: NodeId) -> NodeId | None:
-        """Return the operator named in the node's certificate, or None without a readable one.
-
-        The signature is not checked here. A mesh with trusted operators has already verified it.
-        """
-        member = self._router.directory.members.get(node)
-        certificate = member.presence.certificate if member else None
-        return None if certificate is None else _operator_in(certificate)
 
     # --- checks ---------------------------------------------------------------------------------
 
@@ -311,7 +302,7 @@ class PlacementConstraints:
 
     def _operator(self, wanted: str) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            operator = self._operator_of(node)
+            operator = operator_of(self._router, node)
             if operator is None:
                 return "it has no operator certificate"
             return "" if operator == wanted else f"its operator is {operator}"
@@ -387,6 +378,16 @@ def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> fr
         wanted |= router.required_features
     member = router.directory.members.get(node) if wanted else None
     return unsupported(wanted, member.presence.features) if member else wanted
+
+
+def operator_of(router: Router, node: NodeId) -> NodeId | None:
+    """Return the operator named in the node's certificate, or None without a readable one.
+
+    The signature is not checked here. A mesh with trusted operators has already verified it.
+    """
+    member = router.directory.members.get(node)
+    certificate = member.presence.certificate if member else None
+    return None if certificate is None else _operator_in(certificate)
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:

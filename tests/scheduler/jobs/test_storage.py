@@ -10,6 +10,7 @@ import pytest
 from meshd.core import JobCancelled, JobForgotten, JobRetried, JobSubmitted
 from meshd.core.storage import Retention
 from meshd.scheduler.jobs import removals, result_retention
+from meshd.scheduler.jobs.removal_log import REMOVER_ROW
 from meshd.scheduler.jobs.removals import LATE_NS, REMOVAL_ROW
 from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, NEWEST_NS
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase, result_rows
@@ -262,7 +263,9 @@ def test_a_result_waits_on_its_holder_for_a_full_sink() -> None:
 
 
 def traces_of(world: World, job: JobId) -> list[str]:
-    return [key for host in world.hosts.values() for key in host.rows if job in key]
+    """Return the keys of a job's rows, apart from the record of who has removed it."""
+    keys = (key for host in world.hosts.values() for key in host.rows)
+    return [key for key in keys if job in key and key != REMOVER_ROW + job]
 
 
 @pytest.mark.long

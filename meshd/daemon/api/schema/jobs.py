@@ -100,6 +100,19 @@ class JobTraffic(msgspec.Struct, frozen=True):
     """Human-readable names of the parts of the traffic that the figures lack."""
 
 
+class JobRequester(msgspec.Struct):
+    """The party that has cancelled a job."""
+
+    user: str | None
+    """The user's id. It is empty for the owner of that node's daemon, and null if it is unknown."""
+    node: str
+    """Id of the node at which the request was made."""
+    node_name: str
+    """Name of the node at which the request was made."""
+    description: str
+    """Human-readable phrase that names the user and the node."""
+
+
 class JobSummary(msgspec.Struct):
     """The status and progress of a job."""
 
@@ -170,6 +183,10 @@ class JobSummary(msgspec.Struct):
     led_by: str | None
     """Name of the node that coordinates the running job, or null if that is this node. Other nodes
     know only which shards are delivered, and count the rest as `waiting`.
+    """
+    cancelled_by: JobRequester | None
+    """The party that has cancelled the job; null if no user has, or if a node of release 0.5.0 or
+    earlier led the job then.
     """
 
 

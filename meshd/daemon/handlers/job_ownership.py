@@ -1,0 +1,27 @@
+"""Refuses requests about another operator's jobs, and says who has cancelled or removed a job."""
+
+from __future__ import annotations
+
+from meshd.daemon.api.schema.jobs import JobRequester
+from meshd.daemon.context import DaemonContext
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
+from meshd.scheduler.jobs.states import JobView
+from protocols.errors import MeshError
+from protocols.job import Requester
+
+
+def operator_refusal(context: DaemonContext, view: JobView, verb: str) -> MeshError | None:
+    """Return the error for a request such as "cancel", or None if this node may make it."""
+    if context.node.scheduler.has_say(context.me, view.job):
+        return None
+    home = context.names.name_of(view.row.home or context.me)
+    message = f"{given_id(view)} belongs to the operator of {home}, and not to this node's"
+    return MeshError(OTHER_OPERATOR, f"{message}; ask that operator to {verb} it")
+
+
+def describe_requester(context: DaemonContext, by: Requester) -> JobRequester:
+    """Return who has cancelled or removed a job, as the control API shows it."""
+    name = context.names.name_of(by.node)
+    who = {None: "an unknown user", "": "the daemon's owner"}.get(by.user, f"user {by.user}")
+    return JobRequester(by.user, by.node, name, f"{who} at {name}")

@@ -1,0 +1,54 @@
+"""The rule that says whose work a job or a model is, in a mesh that several operators share.
+
+Work belongs to the operator of its home, the node at which it was submitted. Only that operator's
+nodes may cancel, retry, remove or stop it, whichever node leads it. On all other nodes its outputs
+are foreign, and yield their room to those of the node's own operator.
+"""
+
+from __future__ import annotations
+
+from meshd.core.trust.trust import Trust
+from protocols.types import NodeId
+
+OTHER_OPERATOR = "other-operator"
+"""The error code of a request about work that belongs to another operator than the node's."""
+
+
+class Ownership:
+    """Decides which nodes have a say over work, from the certificates that this node has seen.
+
+    Args:
+        trust: The node's certificates, or None for an open mesh.
+    """
+
+    def __init__(self, me: NodeId, trust: Trust | None = None) -> None:
+        self._me = me
+        self._trust = trust
+
+    def owner(self, home: NodeId | None, recorded: NodeId | None = None) -> NodeId | None:
+        """Return the operator that owns a home's work, or None unless operators share the mesh.
+
+        A certificate still counts after it has expired. A home of which nothing is known stands
+        for itself, so that no other node gains a say over its work.
+
+        Args:
+            home: The node at which the work was submitted, or None for this node.
+            recorded: The owner that was stored with the work, for a home that has been forgotten.
+        """
+        trust = self._trust
+        if trust is None or trust.policy.open:
+            return None
+        own = trust.certificates.get(self._me)
+        if own is not None and all(each.id == own.operator for each in trust.policy.operators):
+            return None
+        certificate = trust.certificates.get(home or self._me)
+        return NodeId(certificate.operator) if certificate else recorded or home or self._me
+
+    def has_say(self, node: NodeId, home: NodeId | None, recorded: NodeId | None = None) -> bool:
+        """Return whether a request at `node` counts for the work of `home`. See `owner`."""
+        return node == home or self.owner(node) == self.owner(home, recorded)
+
+    def is_stranger(self, node: NodeId, home: NodeId, recorded: NodeId | None = None) -> bool:
+        """Return whether `node` has no say over the work of `home`, and both owners are known."""
+        is_known = self.owner(node) != node and self.owner(home, recorded) != home
+        return is_known and not self.has_say(node, home, recorded)

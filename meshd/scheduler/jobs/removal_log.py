@@ -1,0 +1,54 @@
+"""The stored record of who has removed the latest jobs."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+
+import msgspec
+
+from meshd.core import Effect, Note, Persist
+from meshd.scheduler.jobs.identity import identities_among
+from protocols.bounds import Count
+from protocols.job import Requester
+from protocols.types import JobId
+
+REMOVER_ROW = "remover/"
+"""Key prefix of the row that says who has removed a job. The job's identity follows."""
+
+REMOVERS_MAX = 1_024
+"""Number of removed jobs for which a node remembers who has removed them."""
+
+remover_rows = msgspec.msgpack.Decoder(tuple[Count, Requester])
+"""The decoder of a stored row: the sequence number of a removal, and who asked for it."""
+
+
+class RemovalLog:
+    """Remembers who has removed each of the latest jobs, also across restarts."""
+
+    def __init__(self) -> None:
+        self.by_job: OrderedDict[JobId, Requester] = OrderedDict()
+        """The requester of each removal by the job's identity, oldest first."""
+        self._number = 0
+
+    def find(self, job: JobId) -> Requester | None:
+        """Return who has removed the latest job with this id or identity, or None if unknown."""
+        names = {job, *identities_among(job, self.by_job)}
+        return next((by for name, by in reversed(self.by_job.items()) if name in names), None)
+
+    def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
+        own = {key: remover_rows.decode(v) for key, v in rows if key.startswith(REMOVER_ROW)}
+        for key, (number, by) in sorted(own.items(), key=lambda item: item[1][0]):
+            self._number = number
+            self.by_job[JobId(key.removeprefix(REMOVER_ROW))] = by
+
+    def add(self, job: JobId, by: Requester) -> list[Effect]:
+        """Record a removal, and return the effects that store and log it."""
+        self._number += 1
+        self.by_job[job] = by
+        self.by_job.move_to_end(job)
+        row = msgspec.msgpack.encode((self._number, by))
+        effects: list[Effect] = [Persist(REMOVER_ROW + job, row)]
+        if len(self.by_job) > REMOVERS_MAX:
+            effects.append(Persist(REMOVER_ROW + self.by_job.popitem(last=False)[0], None))
+        return [*effects, Note("job-removed", {"job": job, **by.log_fields})]

@@ -1,0 +1,78 @@
+"""Real daemons refuse requests about another operator's work, and say who has ended a job."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from meshd.apps.serving.models.package import package_onnx
+from meshd.daemon.api.schema.jobs import RemoveJobRequest, SubmitJobRequest
+from meshd.examples import DIGITS
+from meshd.host.config import Config
+from meshd.orbits.sky import format_time
+from protocols.errors import MeshError
+from protocols.serve import ControlState
+from tests.apps.serving.serving_daemons import serve
+from tests.cli.conftest import meshd
+from tests.daemon.conftest import DaemonGroup, open_daemons, until
+from tests.daemon.operator_meshes import START, member, operator
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+async def two_operators(tmp_path: Path):
+    """Yield our daemons a and b, and the other operator's daemon c."""
+    async with open_daemons(Config(epoch=format_time(START)), tmp_path / "homes") as fleet:
+        group = DaemonGroup(fleet)
+        ours = operator(group, "ours", "A*")
+        theirs = operator(group, "theirs", "B*")
+        a = await member(group, "a", ours, theirs, allow_command=True)
+        b = await member(group, "b", ours, theirs)
+        c = await member(group, "c", theirs, ours)
+        group.join(b, a)
+        group.join(c, a)
+        await until(lambda: all(len(d.node.router.directory.members) == 3 for d in (a, b, c)))
+        yield a, b, c
+
+
+async def test_only_our_nodes_end_our_job_and_all_can_say_who_did(two_operators) -> None:
+    a, b, c = two_operators
+    spec = {"name": "x", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
+    await a.api.jobs.submit(SubmitJobRequest(spec, id="x"))
+    await until(lambda: all(each.node.scheduler.named("x") for each in (b, c)))
+    with pytest.raises(MeshError, match="ask that operator to cancel it"):
+        await c.api.jobs.cancel("x")
+    by = (await b.api.jobs.cancel("x")).cancelled_by
+    assert (by.user, by.node) == ("", b.context.me)
+    shown = await trio.to_thread.run_sync(lambda: meshd("job", "show", "x", home=a.home))
+    assert "the daemon's owner at b" in shown.out and a.api.events.counts["job-cancelled"] == 1
+    with pytest.raises(MeshError, match="ask that operator to retry it"):
+        await c.api.jobs.retry("x")
+    with pytest.raises(MeshError, match="ask that operator to remove it"):
+        await c.api.job_removal.remove("x", RemoveJobRequest())
+    await a.api.job_removal.remove("x", RemoveJobRequest())
+    await until(lambda: not b.node.scheduler.named("x"))
+    with pytest.raises(MeshError, match="removed by the daemon's owner at a"):
+        b.api.jobs.get("x")
+
+
+async def test_another_operator_cannot_stop_our_model(two_operators, monkeypatch) -> None:
+    a, _, c = two_operators
+    await serve(a, package_onnx(DIGITS / "digits.onnx"), "digits", on=["c"])
+    ours = a.api.models.serving.controllers
+    theirs = c.api.models.serving.controllers
+    await until(lambda: bool(theirs.groups.by_model))
+    (group,) = ours.groups.own()
+    stopped = replace(group.term, controller=c.context.me, standbys=(), is_stopped=True)
+    ours.on_control_state(c.context.me, ControlState(stopped, is_reply=False))
+    assert "digits" in ours.kept
+    monkeypatch.setattr(ours.groups.coverage_reader, "is_drained", a.context.me.__eq__)
+    await until(lambda: "digits" in theirs.kept)
+    with pytest.raises(MeshError, match="ask that operator to stop it"):
+        theirs.stop("digits")
+    assert ours.stop("digits")
+    await until(lambda: not theirs.kept)
