@@ -446,7 +446,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
-    optional_items = 4
+    optional_items = 5
 
     job: Job_
     shard: ShardIndex
@@ -478,6 +478,8 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """
     priority: Annotated[int, Meta(ge=0, le=URGENT_PRIORITY)] | None = None
     """The priority of the fetch: the job's or `URGENT_PRIORITY`, or None for the default of 5."""
+    user: Name | None = None
+    """The job's user, who may read the result at the sink, or None for the owner of its home."""
 
 
 class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):

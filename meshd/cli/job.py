@@ -47,6 +47,7 @@ from meshd.cli.output import (
     print_fields,
     print_records,
     print_table,
+    user_column,
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
@@ -369,7 +370,7 @@ def ls(home: Home = None, json: Json = False) -> None:
         "DONE": lambda row: f"{row['counts']['delivered']}/{row['shards']}",
         "SUBMITTED": "submitted_at",
         "RESULTS AT": "sink_name",
-        **({"USER": "user"} if any(row.get("user") for row in rows) else {}),
+        **user_column(rows),
         **({"WAITS FOR": awaited_by} if any(map(awaited_by, rows)) else {}),
     }
     print_records(rows, columns, "no jobs; submit one with: meshd job submit FILE", json=json)
@@ -391,6 +392,9 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         return
     took = answer["took_ms"]
     by = answer.get("cancelled_by")
+    user = answer.get("user")
+    if answer.get("user_name"):
+        user = f"{answer['user_name']} ({user})"
     wait = describe_wait(client, answer)
     print_fields(
         [
@@ -399,7 +403,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *([("waits for", wait)] if wait else []),
             *([("cancelled by", by["description"])] if by else []),
-            *([("user", answer["user"])] if answer.get("user") else []),
+            *([("user", user)] if user else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),
             ("took", "not ended yet" if took is None else format_duration(took / 1e3)),

@@ -274,6 +274,13 @@ def tabulate(records: Iterable[Any], columns: Columns) -> tuple[list[str], list[
     return list(columns), [[get(record) for get in getters] for record in records]
 
 
+def user_column(rows: Iterable[dict[str, Any]]) -> Columns:
+    """Return the column with each row's user, or no column if all rows are the daemon owner's."""
+    if not any(row.get("user") for row in rows):
+        return {}
+    return {"USER": lambda row: row.get("user_name") or row.get("user")}
+
+
 def print_records(
     records: Iterable[Any],
     columns: Columns,

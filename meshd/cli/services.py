@@ -31,6 +31,7 @@ from meshd.cli.output import (
     print_fields,
     print_outcome,
     print_records,
+    user_column,
 )
 from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
 from meshd.client.connection import Client
@@ -165,6 +166,7 @@ def ls(home: Home = None, json: Json = False) -> None:
     rows = Client(home).get("/v1/services")
     columns: Columns = {
         "SERVICE": "service",
+        **user_column(rows),
         "STATUS": _status,
         "TURNS": "turns",
         "NOW ON": "node_name",

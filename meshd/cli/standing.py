@@ -38,6 +38,7 @@ from meshd.cli.output import (
     print_result,
     print_table,
     tabulate,
+    user_column,
 )
 from meshd.cli.problems import describe_problem
 from meshd.client.connection import Client
@@ -183,6 +184,7 @@ def ls(home: Home = None, json: Json = False) -> None:
     rows = Client(home).get("/v1/standing")
     columns: Columns = {
         "NAME": "name",
+        **user_column(rows),
         "STATUS": "status",
         "FILES": "pattern",
         "RESULTS": "results",

@@ -136,6 +136,10 @@ SETTINGS: dict[str, Any] = {
     "metrics": "Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
     "api": "Serve the control API at this loopback HOST:PORT to clients with a token from `meshd "
     "operator admit`. Requires --trust. Default: off.",
+    "accept_tokens": "Also accept the tokens of this trusted operator, given by name or id, which "
+    "lets it manage this daemon. Can be repeated. Default: only the daemon's own operator.",
+    "public_jobs": "Let any libp2p client that knows a job's full id read its status and results. "
+    "Default: in a closed mesh, only the job's user may.",
     "log_json": "Write daemon.log as JSON lines instead of text. Default: text.",
     "record": "Record all of the daemon's events in this file, for `meshsim replay`.",
     "record_max_mb": "File size at which --record stops recording, in MB. Default: 1024.",

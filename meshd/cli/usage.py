@@ -131,7 +131,9 @@ def _print_report(report: dict[str, Any]) -> None:
         ),
         "NAME": "name",
         "SUBMITTER": lambda job: (
-            f"api {job['capability']}" if job["submitter"] == "api" else job["submitter"]
+            f"api {job.get('capability_name') or job['capability']}"
+            if job["submitter"] == "api"
+            else job["submitter"]
         ),
         "REGION": "region",
         "STATUS": lambda job: job["status"] + ("" if job["complete"] else " (incomplete)"),

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, TypeAlias
 
+from meshd.daemon.access.owners import Owners
 from meshd.daemon.driver import Driver
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.lattice_searches import LatticeSearches
@@ -63,6 +64,7 @@ class DaemonContext:
     names: NodeNames
     listeners: Listeners
     restore_failures: RestoreFailures
+    owners: Owners
     store: Store
     blobs: BlobStore
     recorder: Recorder | None

@@ -29,7 +29,8 @@ from meshd.base.waits import Pace
 from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, WorkerPort
 from meshd.core.revision import REVISION
-from meshd.daemon.api.routes import control_app
+from meshd.daemon.access.guard import AccessGuard
+from meshd.daemon.access.owners import Owners
 from meshd.daemon.api.server import CapabilityGuard, metrics_app, serve_control_socket, serve_tcp
 from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.delayed_acks import ACK_DELAY_NS
@@ -52,7 +53,6 @@ from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
 from meshd.daemon.saved_files import RestoreFailures
 from meshd.daemon.security import (
     bootstrap_of,
-    check_api_access,
     check_policy,
     check_satellite_owners,
     read_trust_policy,
@@ -316,6 +316,7 @@ class Daemon:
         self.node = self._new_node(node_config, Random(seed), journal)
         self.driver = Driver(self.node, journal, ACK_DELAY_NS if shared.standalone else 0)
         self.workers = shared.workers(self, self.driver.post)
+        restore_failures = RestoreFailures(self.driver)
         self.context = DaemonContext(
             home=self.home,
             config=config,
@@ -328,7 +329,8 @@ class Daemon:
             driver=self.driver,
             names=NodeNames(self.identity.node_id, self.node.router),
             listeners=Listeners(self.home, config, self.identity.node_id),
-            restore_failures=RestoreFailures(self.driver),
+            restore_failures=restore_failures,
+            owners=Owners(self.home, restore_failures),
             store=self.store,
             blobs=self.blobs,
             recorder=self.recorder,
@@ -339,7 +341,10 @@ class Daemon:
             stop=self.stop,
             lattice=self.lattice,
         )
-        self.requests = ClientRequests(ClientsApi(self.context), join=self.invitations.join)
+        self.context.owners.restore()
+        self.guard = AccessGuard(self.context)
+        clients = ClientsApi(self.context, self.guard, self.invitations.join)
+        self.requests = ClientRequests(clients, join=clients.join)
 
     def _new_node(self, config: NodeConfig, rng: Random, journal: Journal | None) -> Node:
         """Create the node with this daemon's key, whose every use the journal records."""
@@ -435,7 +440,9 @@ class Daemon:
         """Start all tasks and servers, wait for `stop`, then drain and leave the mesh."""
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
-            self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
+            self.api = api = DaemonApi(
+                self.context, self.links, self.invitations, self.restarter, self.guard
+            )
             self.driver.on_notification = api.events.on_notification
             if self.recorder is not None:
                 nursery.start_soon(self.recorder.run)
@@ -451,12 +458,13 @@ class Daemon:
                 await nursery.start(self._load_plans)
                 nursery.start_soon(follow_plan_demand, self.context)
             await nursery.start(api.applications.run)
-            app = control_app(OPERATIONS, api.bind)
+            self.guard.ready.set()
+            app = api.applications.http_app(OPERATIONS)
             if self.config.metrics:
                 metrics = metrics_app(api.metrics.text)
                 await nursery.start(serve_tcp, metrics, self.config.metrics, "--metrics")
             if self.config.api:
-                check = partial(check_api_access, self.context)
+                check = self.guard.check_bearer
                 guarded = CapabilityGuard(api.applications.shared_app(), check, api.paths)
                 await nursery.start(serve_tcp, guarded, self.config.api, "--api")
             # Start this last: clients take an answering control socket to mean "ready".

@@ -7,6 +7,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
+from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import JsonObject
@@ -21,6 +22,7 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_removal import JobRemovalApi
+from meshd.daemon.handlers.job_work import JobWork
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.handlers.letters import LettersApi
 from meshd.daemon.handlers.links import LinksApi
@@ -54,6 +56,7 @@ class DaemonApi:
         links: Libp2pLinks,
         invitations: InvitationsApi,
         restarter: Restarter | None,
+        guard: AccessGuard,
     ) -> None:
         self.invitations = invitations
         self.lookup = SiteLookup(context)
@@ -62,7 +65,7 @@ class DaemonApi:
         kinds = {name: kind for each in _INSTALLED for name, kind in each.APPLICATIONS.items()}
         self.applications = Applications(context, kinds)
         self.applications.operations = OPERATIONS
-        self.applications.http_app = partial(control_app, bind=self.bind)
+        self.applications.http_app = partial(control_app, bind=self.bind, guard=guard.around)
         vars(self).update(self.applications.by_name)
         self.passes = PassesApi(context)
         self.metrics = MetricsCollector(
@@ -78,6 +81,7 @@ class DaemonApi:
         self.elements = ElementUpdater(context)
         self.letters = LettersApi(context)
         self.jobs = JobsApi(context)
+        self.job_work = JobWork(context)
         self.job_removal = JobRemovalApi(context)
         self.usage = UsageApi(context)
         self.placement = PlacementApi(context)
@@ -86,6 +90,10 @@ class DaemonApi:
         """The method and path template of every route."""
         self.services = ServicesApi(context, self.applications)
         self.standing = StandingApi(context)
+        inventories = context.owners.inventories
+        inventories |= {"service": self.services.inventory, "standing job": self.standing.inventory}
+        for application in self.applications.all:
+            inventories |= application.inventories()
         self.blobs = BlobsApi(context)
         self.disk = DiskApi(context)
         self.shutdown = Shutdown(context, self.applications, restarter)
@@ -94,13 +102,13 @@ class DaemonApi:
     def bind(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         """Bind a handler method from `OPERATIONS` to this daemon's instance of its class.
 
-        The plain function `describe` is returned unchanged.
+        The result is a coroutine function, also for the plain function `describe`.
         """
         for owner in vars(self).values():
             if getattr(type(owner), handler.__name__, None) is handler:
                 return self.lookup.around(partial(handler, owner))
         assert handler is describe, f"no handler of a daemon has {handler.__qualname__}"
-        return handler
+        return self.lookup.around(handler)
 
 
 def describe() -> JsonObject:
@@ -280,6 +288,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/jobs/check",
         "Check that a job would be accepted, before uploading its blobs",
         JobsApi.check,
+        starts=JobWork.submitted,
     ),
     Operation(
         "GET", "/v1/jobs", "List the jobs that this daemon accepted, newest first", JobsApi.all
@@ -289,6 +298,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/jobs",
         "Submit a job whose blobs are uploaded or embedded",
         JobsApi.submit,
+        starts=JobWork.submitted,
         status=202,
     ),
     Operation(
@@ -308,7 +318,13 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation(
         "GET", "/v1/jobs/{job}/result", "List a job's outputs, as blobs", JobsApi.verified_result
     ),
-    Operation("POST", "/v1/jobs/run", "Submit a job and wait for its outputs", JobsApi.run),
+    Operation(
+        "POST",
+        "/v1/jobs/run",
+        "Submit a job and wait for its outputs",
+        JobsApi.run,
+        starts=JobWork.submitted,
+    ),
     Operation(
         "GET",
         "/v1/jobs/{job}/receipt",
@@ -344,6 +360,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/jobs/{job}/retry",
         "Run the shards of a failed or cancelled job that have no result",
         JobsApi.retry,
+        starts=JobWork.retried,
     ),
     Operation(
         "GET", "/v1/usage", "Get the ledger of the jobs that this daemon accepted", UsageApi.usage
@@ -359,6 +376,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/services",
         "Start a service: a stateful program that stays over a region",
         ServicesApi.start,
+        starts=ServicesApi.work,
         status=202,
     ),
     Operation(
@@ -385,6 +403,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/standing",
         "Start a standing job, which runs on each new file of some nodes",
         StandingApi.start,
+        starts=StandingApi.work,
         status=202,
     ),
     Operation("GET", "/v1/standing/{name}", "Get a standing job's state", StandingApi.get),

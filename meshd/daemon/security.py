@@ -1,4 +1,4 @@
-"""A daemon's trust settings: loading them, checking them at startup, and checking capabilities."""
+"""A daemon's trust settings: loading them, checking them at startup, and showing them."""
 
 from __future__ import annotations
 
@@ -8,21 +8,18 @@ from meshd.core import Note
 from meshd.core.trust.certificates import invalid_reason, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
-from meshd.daemon.accounting import current_submitter
-from meshd.daemon.api.auth import AccessRequest, Capability, Permission
 from meshd.daemon.api.schema import CertificateInfo, OperatorInfo, TrustStatus
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
-from meshd.host.adapters.address import validate_address
+from meshd.host.adapters.address import in_base58, validate_address
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.threads import run_in_thread
 from meshd.host.adapters.trust_files import CERTIFICATE, read_trust, renew_certificate_file
 from meshd.host.config import Config
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.ledger import Submitter
 from protocols.certificate import Certificate, decode_certificate
-from protocols.errors import InputError, MeshError, ProtocolError
+from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.record import Verifier
 from protocols.types import MINUTE, Instant, NodeId
 
@@ -34,10 +31,13 @@ def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
     """Load the trusted operators and this node's certificate from the configured files.
 
     Raises:
-        InputError: "bad-trust", "bad-certificate" or "unreadable-file" if a file is unusable.
+        InputError: "bad-trust", "bad-certificate" or "unreadable-file" if a file is unusable, or
+            "bad-config" as in `token_issuers`.
     """
     own = _certificate_path(config, home)
-    return read_trust(config.trust, own if config.certificate or own.exists() else None)
+    policy = read_trust(config.trust, own if config.certificate or own.exists() else None)
+    token_issuers(config, policy)
+    return policy
 
 
 def _certificate_path(config: Config, home: Path) -> Path:
@@ -124,28 +124,33 @@ def bootstrap_of(config: Config) -> tuple[tuple[NodeId, str], ...]:
     return tuple(validate_address(address) for address in config.bootstrap)
 
 
-def read_capability(context: DaemonContext, token: str) -> Capability:
-    """Parse a capability token and verify that an operator trusted by this node signed it.
+def find_operator(name: str, policy: TrustPolicy) -> NodeId:
+    """Return the id of the trusted operator with this name or id.
 
     Raises:
-        MeshError: If the token is missing or invalid; see `Capability.read`.
+        NotFound: "unknown-operator" unless exactly one trusted operator matches.
     """
-    operators = tuple(operator.id for operator in context.node.trust.policy.operators)
-    return Capability.read(token, operators)
+    ids = {each.id for each in policy.operators if name == each.name or in_base58(name) == each.id}
+    if len(ids) != 1:
+        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
+        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
+        raise NotFound("unknown-operator", message)
+    return ids.pop()
 
 
-def check_api_access(context: DaemonContext, token: str, operation: Permission) -> None:
-    """Check that a bearer token permits an operation on the daemon's TCP API.
-
-    Any jobs that the current task goes on to submit are entered in the ledger under this token.
+def token_issuers(config: Config, policy: TrustPolicy) -> frozenset[NodeId]:
+    """Return the operators whose tokens a daemon accepts: its own, and those of `accept_tokens`.
 
     Raises:
-        MeshError: If the token is missing, invalid or expired, or does not grant the permission.
+        InputError: "bad-config" if that setting names an operator that is not trusted.
     """
-    request = AccessRequest(operation, NodeId(""))
-    capability = read_capability(context, token)
-    capability.check(request, 0, context.clock.now())
-    current_submitter.set(Submitter("api", capability.id))
+    try:
+        issuers = {find_operator(name, policy) for name in config.accept_tokens}
+    except NotFound as error:
+        raise InputError("bad-config", f"--accept-tokens: {error.message}") from None
+    if not policy.open and policy.certificate is not None:
+        issuers.add(NodeId(decode_certificate(policy.certificate).operator))
+    return frozenset(issuers)
 
 
 def trust_status(trust: Trust, now: Instant) -> TrustStatus:

@@ -26,8 +26,6 @@ class DashboardApi(Application):
     rights of the daemon's user.
     """
 
-    owner_paths = ("/v1/dashboard",)
-
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         super().__init__(context, applications)
         self._server: PageServer | None = None

@@ -16,6 +16,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse
 
+from meshd.daemon.access.decision import Principal, current_principal
 from meshd.daemon.api.http import discard, error_response
 from meshd.daemon.api.schema import DashboardAnswer
 from meshd.daemon.api.server import bearer_of, is_local_origin, serve_tcp
@@ -110,6 +111,8 @@ class PageServer:
         if (request.method, path) == ("GET", "/session"):
             session = {"token": token, "may_act": token == self._manage}
             return JSONResponse(session, headers={"cache-control": "no-store"})
+        rights = ("read", "manage") if token == self._manage else ("read",)
+        current_principal.set(Principal(frozenset(rights)))
         return self._api
 
     def _token(self, shown: str) -> str:

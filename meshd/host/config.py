@@ -46,6 +46,7 @@ LISTS = (
     "stations",
     "bookings",
     "trust",
+    "accept_tokens",
     "bootstrap",
     "link",
     "label",
@@ -249,6 +250,14 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     api: Text = ""
     """Loopback HOST:PORT at which the control API is served to clients that present a capability
     (an access token issued by an operator). Disabled by default.
+    """
+    accept_tokens: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
+    """Names or ids of other trusted operators whose capabilities this daemon accepts, as it does
+    those of its own operator. Such an operator can then grant itself `manage` here.
+    """
+    public_jobs: bool = False
+    """Whether any libp2p client that knows a job's full id may read its status and results, even in
+    a closed mesh.
     """
     log_json: bool = False
     """Whether to write `daemon.log` as JSON lines instead of plain text."""

@@ -9,6 +9,7 @@ import trio
 from meshd.daemon.daemon import Daemon
 from protocols.blob import Chunk
 from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get
+from protocols.join import JOIN_PROTOCOL, Join
 from protocols.types import NodeId
 from tests.host.adapters.client_harness import call
 
@@ -16,12 +17,12 @@ STRANGER = NodeId("12D3KooWStranger")
 """The peer id of the test client, which is not a member of the mesh."""
 
 
-async def ask(daemon: Daemon, *messages: Any) -> Any:
+async def ask(daemon: Daemon, *messages: Any, peer: NodeId = STRANGER) -> Any:
     """Send one request on a libp2p client stream of the daemon and return its only response."""
-    blob = isinstance(messages[-1], Get | Chunk)
+    protocols = {Get: BLOB_PROTOCOL, Chunk: BLOB_PROTOCOL, Join: JOIN_PROTOCOL}
     async with trio.open_nursery() as nursery:
-        protocol = BLOB_PROTOCOL if blob else JOB_PROTOCOL
-        caller = call(nursery, daemon.requests, protocol, STRANGER)
+        protocol = protocols.get(type(messages[-1]), JOB_PROTOCOL)
+        caller = call(nursery, daemon.requests, protocol, peer)
         await caller.send(*messages)
         await caller.stream.send_eof()
         (answer,) = await caller.answer()

@@ -15,7 +15,6 @@ from meshd.daemon.api.auth import Capability, CapabilityBounds, attenuate, grant
 from meshd.daemon.api.schema.jobs import LogsRequest, SubmitJobRequest, WatchRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.handlers import jobs
-from meshd.daemon.security import check_api_access
 from meshd.host.adapters.identity import verify
 from meshd.host.config import Config
 from meshd.scheduler.jobs.job import ActiveJob
@@ -42,7 +41,7 @@ async def test_narrowed_capabilities_are_one_user(fast_group: DaemonGroup) -> No
     names = [await submit(a, "true")]
     token, other = (grant(acme.seed(), CapabilityBounds(), ("manage",)) for _ in range(2))
     for each in (token, attenuate(token, acme.id, CapabilityBounds(slots=9)), other):
-        check_api_access(a.context, each, "manage")
+        a.guard.authenticate(each)
         names.append(await submit(a, "true"))
     first, second = (Capability.read(each, (acme.id,)).id for each in (token, other))
     assert first != second

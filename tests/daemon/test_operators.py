@@ -304,9 +304,7 @@ async def test_clients_need_a_capability_where_there_are_operators(fast_group: D
     assert (await ask(a, permit, Submit("two", spec))).code == "capability-refused"  # needs 4 slots
     await a.api.jobs.cancel("one")
     assert (await ask(a, permit, Submit("two", spec))).status == "running"
-    assert (
-        await ask(a, Status(JobId("two")))
-    ).status == "running"  # any client that knows its ID may ask
+    assert (await ask(a, Status(JobId("two")))).status == "running"  # its submitter needs no token
     rows = await a.api.jobs.all()
     assert not any("right" in str(row) or permit.token in str(row) for row in rows)
 

@@ -65,7 +65,7 @@ curl --unix-socket ~/.local/share/meshd/api.sock http://meshd/v1/status
 The socket belongs to the daemon's user, and anyone who can open it has full access. With `meshd up
 --api HOST:PORT`, the daemon also serves the API on a loopback TCP port. Each request there must
 carry a capability: an access token from `meshd operator admit`, sent as `Authorization: Bearer
-...`. A capability allows all GET requests, all requests, or only the OpenAI-compatible routes.
+...`. The security reference lists [who may make each request](security.md#who-may-ask-for-what).
 
 `GET /v1/openapi.json` returns the API's OpenAPI document. Streaming responses are newline-delimited
 JSON, or server-sent events if the client accepts `text/event-stream`. A failed request returns an

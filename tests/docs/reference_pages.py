@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.docs import (
+    reference_access,
     reference_cli,
     reference_config,
     reference_errors,
@@ -24,5 +25,6 @@ PAGES: dict[str, Callable[[], str]] = {
     "metrics.md": reference_metrics.render,
     "limits.md": reference_limits.render,
     "errors.md": reference_errors.render,
+    "security.md": reference_access.render,
     "python-names.md": reference_python_names.render,
 }

@@ -354,4 +354,5 @@ def test_every_code_is_explained() -> None:
     assert len(codes_in_use()) > 20
     # A libp2p client never gets these codes: it gives full ids and cannot cancel or retry jobs.
     for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable", "no-receipts"}
+    for_owners.add("bad-bound")  # It arises only where a token is issued or narrowed.
     assert sorted(codes_in_use() - explained - for_owners) == []

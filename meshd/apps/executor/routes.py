@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -15,13 +16,17 @@ from meshd.apps.executor.piped_shards import PipedShards
 from meshd.apps.executor.pool_driver import PoolDriver
 from meshd.apps.executor.schema import ExecutorDemand, ExecutorReport, OpenExecutorRequest
 from meshd.core.ports import WorkerPort
+from meshd.daemon.access.owners import Holding, Inventory, WorkClaim
+from meshd.daemon.access.rules import Subject
+from meshd.daemon.access.work import RequestedWork
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject, StoredBlob
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
-from meshd.daemon.handlers.job_admission import admit, check_candidates, release_warnings
+from meshd.daemon.handlers.job_admission import admit, check_candidates, read_spec, release_warnings
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.stream import Target
@@ -43,6 +48,23 @@ class ExecutorsApi(Application):
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         super().__init__(context, applications)
         self._pools: dict[str, PoolDriver] = {}
+        self._claims: dict[str, WorkClaim] = {}
+
+    def inventories(self) -> dict[Subject, Inventory]:
+        return {"executor": self._inventory}
+
+    def _inventory(self) -> dict[str, Holding]:
+        holdings = {}
+        for name, driver in self._pools.items():
+            jobs = frozenset(worker.job for worker in driver.pool.workers.values())
+            holdings[name] = Holding(not driver.pool.is_closing, self._claims[name], jobs)
+        return holdings
+
+    def work(self, request: OpenExecutorRequest) -> RequestedWork:
+        """Describe the work that `open_executor` would start, with all workers that it may have."""
+        spec = read_spec(self._context, request.spec)
+        cores = max(work.limits.slots for work in spec.works)
+        return RequestedWork.from_spec("", spec, request.workers * cores)
 
     def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         self._piped = PipedShards(self._context, workers, self._applications, self._on_stream)
@@ -76,7 +98,12 @@ class ExecutorsApi(Application):
             check_candidates(self._context, spec)
             await pool.find_nodes()
         warning = "; ".join(release_warnings(self._context, spec))
-        return self._while_read(name, pool, reports, rows, warning)
+        submitter = current_submitter.get()
+        slots = self.work(request).slots
+        self._claims[name] = WorkClaim(submitter.user, submitter.capability, slots)
+        stream = self._while_read(name, pool, reports, rows)
+        # The executor is opened before this returns, so that its token's next request counts it.
+        return _beginning_with(replace(await anext(stream), message=warning), stream)
 
     async def _while_read(
         self,
@@ -84,8 +111,7 @@ class ExecutorsApi(Application):
         pool: PoolDriver,
         reports: trio.MemorySendChannel[ExecutorReport],
         rows: trio.MemoryReceiveChannel[ExecutorReport],
-        warning: str,
-    ) -> AsyncIterator[ExecutorReport]:
+    ) -> AsyncGenerator[ExecutorReport]:
         def wanted() -> set[NodeId]:
             others = (each for each in self._pools.values() if each is not pool)
             return {node for each in others for node in each.pool.wanted}
@@ -94,12 +120,13 @@ class ExecutorsApi(Application):
             with reports:
                 await pool.run(wanted)
             del self._pools[name]
+            del self._claims[name]
 
         self._pools[name] = pool
         self._applications.nursery.start_soon(run)
         try:
             async for row in rows:
-                yield replace(row, message=warning) if row.event == "opened" else row
+                yield row
         finally:
             pool.close()
 
@@ -149,6 +176,15 @@ class ExecutorsApi(Application):
             raise MeshError("unknown-executor", "no executor is waiting for this worker")
 
 
+async def _beginning_with(
+    first: ExecutorReport, rest: AsyncGenerator[ExecutorReport]
+) -> AsyncIterator[ExecutorReport]:
+    async with aclosing(rest):
+        yield first
+        async for row in rest:
+            yield row
+
+
 APPLICATIONS = {"executors": ExecutorsApi}
 """The handlers that the daemon creates, by the name under which its API object has them."""
 
@@ -158,6 +194,7 @@ OPERATIONS = (
         "/v1/executors",
         "Keep an executor's workers running, and report on them until this request ends",
         ExecutorsApi.open_executor,
+        starts=ExecutorsApi.work,
     ),
     Operation(
         "POST",

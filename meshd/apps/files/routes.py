@@ -51,8 +51,6 @@ class FilesApi(Application):
     daemon's user.
     """
 
-    owner_paths = ("/v1/watches",)
-
     async def start(self) -> None:
         self._applications.nursery.start_soon(self._follow)
         if (self._context.home / WATCHES_FILE).exists():

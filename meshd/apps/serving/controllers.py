@@ -27,8 +27,8 @@ from meshd.apps.serving.summaries import summarize
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_admission import find_operator
 from meshd.daemon.saved_files import SavedFile
+from meshd.daemon.security import find_operator
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.orbits.sky.sky import Sky
@@ -183,7 +183,7 @@ class ModelControllers:
                 raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
         nodes = () if request.over else tuple(map(self._context.names.find, request.on))
         counts = request.replicas, max(request.replicas, request.replicas_max)
-        places = self._places(request)
+        places = self.places(request)
         deployment = Deployment(spec, now, places, nodes, *counts, request.avoids_old_nodes)
         if (constraints := self._constraints(request)) != ModelConstraints():
             deployment = replace(deployment, constraints=constraints)
@@ -222,7 +222,7 @@ class ModelControllers:
             raise MeshError("service-exists", message)
         if len(self.kept) >= MODELS_MAX:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
-        self._places(request)
+        self.places(request)
         for node in request.on:
             self._messenger.streams.check_node(context.names.find(node))
         self._check_hosts(request)
@@ -385,7 +385,7 @@ class ModelControllers:
             raise InputError("bad-service", message)
         return spec
 
-    def _places(self, request: ServeRequest) -> tuple[Place, ...]:
+    def places(self, request: ServeRequest) -> tuple[Place, ...]:
         """Resolve the `--region` arguments of a request into places, or raise `InputError`."""
         source = self._context.plan_source
         places = []

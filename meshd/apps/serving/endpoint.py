@@ -12,7 +12,8 @@ import msgspec
 import trio
 
 from meshd.apps.serving.schema import EndpointAnswer, EndpointRequest
-from meshd.daemon.api.auth import Permission
+from meshd.daemon.access.decision import Principal, current_principal
+from meshd.daemon.access.rules import rule_of
 from meshd.daemon.api.server import CapabilityGuard, serve_tcp
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
@@ -45,8 +46,6 @@ class EndpointApi(Application):
     The endpoint is off until the daemon's owner opens it. After that, its port and API key persist
     across restarts.
     """
-
-    owner_paths = ("/v1/endpoint",)
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         super().__init__(context, applications)
@@ -108,7 +107,7 @@ class EndpointApi(Application):
         self._listening = life
         return bound
 
-    def _check(self, token: str, operation: Permission) -> None:
+    def _check(self, token: str, request: str) -> None:
         if self._saved is None or not secrets.compare_digest(
             token.encode(), self._saved.key.encode()
         ):
@@ -116,6 +115,7 @@ class EndpointApi(Application):
                 "no-capability",
                 "the API key is wrong; to print the right one, run: meshd model endpoint",
             )
-        if operation != "infer":
+        current_principal.set(Principal(frozenset({"infer"})))
+        if "infer" not in rule_of(request).permissions:
             message = "this key allows only the OpenAI-compatible routes, such as /v1/models"
             raise MeshError("capability-refused", message)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import AsyncIterator, Iterable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -20,6 +21,10 @@ from meshd.apps.serving.model_names import (
     published_models,
 )
 from meshd.apps.serving.schema import FramesRequest, ListModelsRequest, ServedModel, ServeRequest
+from meshd.daemon.access.decision import is_visible
+from meshd.daemon.access.owners import Holding, Inventory
+from meshd.daemon.access.rules import Subject
+from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject
@@ -27,6 +32,7 @@ from meshd.daemon.api.schema.jobs import ServiceDetail
 from meshd.daemon.applications.loader import Application
 from meshd.daemon.tasks import task_group
 from protocols.errors import MeshError, NotFound
+from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -83,13 +89,36 @@ class ModelsApi(Application):
         is_here = any(each.service == name for each in self.services())
         return _as_service(await self.stop_serving(name)) if is_here else None
 
+    def inventories(self) -> dict[Subject, Inventory]:
+        return {"model": self._inventory}
+
+    def _inventory(self) -> dict[str, Holding]:
+        groups = self._groups()
+        own = groups.own() if groups else []
+        return {group.deployment.spec.name: Holding(is_running=True) for group in own}
+
+    def work(self, request: ServeRequest) -> RequestedWork:
+        """Describe the work that `serve` would start, with as many replicas as it may scale to."""
+        places = self.serving.controllers.places(request)
+        # Without `only_in_region`, a node outside a place serves while none is over it.
+        regions = [place.region for place in places if request.only_in_region]
+        placements = [PlacementSpec(region=each, sunlit=request.sunlit) for each in regions]
+        placements = placements or [PlacementSpec(sunlit=request.sunlit)]
+        replicas = 1 if request.kind == "chat" else max(request.replicas, request.replicas_max)
+        slots = max(1, len(places)) * max(1, len(request.parts)) * replicas
+        return RequestedWork(request.name, ("onnx",), slots, tuple(placements))
+
+    def checked_work(self, request: ServeRequest) -> RequestedWork:
+        """Describe the work that `check_serving` asks about, which claims no name yet."""
+        return dataclasses.replace(self.work(request), name="")
+
     def served(self) -> list[ServedModel]:
         """Describe all served models from what this daemon knows, without asking other nodes."""
         return [self._describe(model) for model in published_models(self._context)]
 
     async def list_models(self, request: ListModelsRequest) -> list[ServedModel]:
         """List all models served in the mesh, sorted by name."""
-        published = published_models(self._context)
+        published = self._visible_models()
         models = [self._describe(model) for model in published]
 
         async def add_report(model: PublishedModel, description: ServedModel) -> None:
@@ -163,6 +192,10 @@ class ModelsApi(Application):
         gateway.find(model, "onnx")
         return Duplex(partial(stream_frames, gateway, model, request, body))
 
+    def _visible_models(self) -> list[PublishedModel]:
+        user_of = partial(self._context.owners.user_of, "model")
+        return [each for each in published_models(self._context) if is_visible(user_of(each.name))]
+
     def _is_published(self, name: str) -> bool:
         me = self._context.me
         return any((m.name, m.controller) == (name, me) for m in published_models(self._context))
@@ -194,7 +227,7 @@ class ModelsApi(Application):
 
     def chat_models(self) -> JsonObject:
         """List the served chat and embedding models in the format of OpenAI's `GET /v1/models`."""
-        models = (model for model in published_models(self._context) if model.kind != "onnx")
+        models = (model for model in self._visible_models() if model.kind != "onnx")
         return {"object": "list", "data": list(map(self._model_object, models))}
 
     def chat_model(self, model: str) -> JsonObject:
@@ -254,6 +287,8 @@ def _as_service(model: ServedModel) -> ServiceDetail:
         gap_ms_max=max((client.gap_ms_max for client in model.clients), default=0.0),
         code=model.code,
         message=model.message,
+        user=None,
+        user_name=None,
         tenures=[],
     )
 
@@ -270,6 +305,7 @@ OPERATIONS = (
         "/v1/served",
         "Start serving a model whose blobs are uploaded",
         ModelsApi.serve,
+        starts=ModelsApi.work,
         status=202,
     ),
     Operation(
@@ -277,6 +313,7 @@ OPERATIONS = (
         "/v1/served/check",
         "Check a model's name and placement, before uploading its blobs",
         ModelsApi.check_serving,
+        starts=ModelsApi.checked_work,
     ),
     Operation(
         "GET",

@@ -54,7 +54,6 @@ class TunnelsApi(Application):
     """
 
     targets = ("tcp", "udp")
-    owner_paths = ("/v1/tunnels",)
 
     async def start(self) -> None:
         if (self._context.home / FORWARDS_FILE).exists():

@@ -197,12 +197,21 @@ class Capability:
     @property
     def until(self) -> Instant | None:
         """The time at which this copy of the token expires, or None if it never does."""
-        return _expiry("\n".join(map(self._token.block_source, range(self._token.block_count()))))
+        return _expiry(self._source)
 
     @property
     def issued_until(self) -> Instant | None:
         """The time at which the original token expires, and so all copies, or None for never."""
         return _expiry(self._token.block_source(0))
+
+    @property
+    def counts_slots(self) -> bool:
+        """Whether any of the token's checks depends on the slots that its work needs."""
+        return "shards(" in self._source
+
+    @property
+    def _source(self) -> str:
+        return "\n".join(map(self._token.block_source, range(self._token.block_count())))
 
     @classmethod
     def read(cls, token: str, operators: tuple[NodeId, ...]) -> Capability:

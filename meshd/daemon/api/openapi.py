@@ -37,7 +37,7 @@ def document(operations: Iterable[Operation]) -> JsonObject:
             "description": "HTTP on the Unix socket in a daemon's home (api.sock). Anyone who "
             "can open the socket has full access. If the daemon also serves the API over TCP "
             "(--api), each request there needs a bearer token (a capability) from an operator, "
-            "which grants either read access (every GET) or full access.",
+            "which grants read access (every GET), full access, or access to one user's own work.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,

@@ -51,6 +51,7 @@ from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
 
 Handler: TypeAlias = Callable[..., Any]
+Binder: TypeAlias = Callable[[Handler], Handler]
 
 DUPLEX_DISCARD_S = 1.0
 """Maximum time for which the refusal of a full-duplex request waits for the end of its body.
@@ -79,6 +80,18 @@ class Operation:
     """A callback to run after the response has been sent, or None."""
     waits: Waits | None = None
     """The concurrency limit of a long-polling or streaming operation; None for other operations."""
+    starts: Handler | None = None
+    """A method with the handler's parameters that describes the work which it starts, or None."""
+
+    @property
+    def request(self) -> str:
+        """The method and the path template, by which the rules of access know the operation."""
+        return f"{self.method} {self.path}"
+
+    @cached_property
+    def path_parameters(self) -> list[str]:
+        """The names of the parameters in the path, in order."""
+        return re.findall(r"{(\w+)", self.path)
 
     @property
     def name(self) -> str:
@@ -109,7 +122,7 @@ class Operation:
         """The types of the handler parameters that are parsed from the query or JSON
         body, by name.
         """
-        others = {"return", self.body, *re.findall(r"{(\w+)", self.path)}
+        others = {"return", self.body, *self.path_parameters}
         return {name: kind for name, kind in self.types.items() if name not in others}
 
     @property
@@ -119,7 +132,9 @@ class Operation:
 
 
 def control_app(
-    operations: Iterable[Operation], bind: Callable[[Handler], Handler] = lambda handler: handler
+    operations: Iterable[Operation],
+    bind: Binder = lambda handler: handler,
+    guard: Callable[[Operation, Binder], Handler] = lambda operation, bind: bind(operation.handler),
 ) -> Starlette:
     """Build the ASGI application that serves the given operations.
 
@@ -127,12 +142,13 @@ def control_app(
         operations: The endpoints to serve.
         bind: Converts each operation's handler into a callable, for example by binding a method to
             its instance.
+        guard: Returns an operation's bound handler, behind any checks of the caller.
     """
     return Starlette(
         routes=[
             Route(
                 operation.path,
-                _endpoint(operation, bind),
+                _endpoint(operation, guard(operation, bind), bind),
                 methods=[operation.method],
                 middleware=[Middleware(WaitingRoom, operation.waits)] if operation.waits else [],
             )
@@ -148,9 +164,8 @@ def control_app(
 
 
 def _endpoint(
-    operation: Operation, bind: Callable[[Handler], Handler]
+    operation: Operation, handler: Handler, bind: Binder
 ) -> Callable[[Request], Awaitable[Response]]:
-    handler = bind(operation.handler)
     then = None if operation.then is None else bind(operation.then)
 
     async def endpoint(request: Request) -> Response:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias, cast
@@ -22,7 +22,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route, compile_path
 
-from meshd.daemon.api.auth import Permission
 from meshd.daemon.api.http import METRICS_TEXT, discard, error_response, not_found_response
 from meshd.daemon.api.local_http import serve_connection
 from meshd.daemon.api.socket_path import choose_socket, drop_socket
@@ -31,7 +30,7 @@ from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
     from hypercorn.typing import ASGIFramework
-    from starlette.types import ASGIApp, Receive, Scope, Send
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
     from trio_typing import TaskStatus
 
 BACKLOG = 4_096
@@ -40,14 +39,20 @@ BACKLOG = 4_096
 GRACE_S = 0.2
 """Time that in-flight TCP requests are given to finish when the server shuts down."""
 
+RECHECK_S = 1.0
+"""Interval at which the token of a request that streams or waits is checked again."""
+
 _INFERENCE = re.compile(r"POST /v1/(chat/completions|completions|embeddings)|GET /v1/models(/.*)?")
 """Pattern for the method and path of the OpenAI-compatible routes."""
 
 _LOOPBACK = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
 """Pattern for a loopback Host header. Any port matches, since `ssh -L` may forward another."""
 
-CapabilityCheck: TypeAlias = Callable[[str, Permission], None]
-"""A callback that raises `MeshError` unless the given token currently grants the permission."""
+CapabilityCheck: TypeAlias = Callable[[str, str], None]
+"""A callback that raises `MeshError` unless a token currently allows a request.
+
+The request is given by its method and path template, or as "" if its path has no such method.
+"""
 
 
 async def serve_control_socket(
@@ -121,49 +126,86 @@ def metrics_app(text: Callable[[], str]) -> Starlette:
 class CapabilityGuard:
     """ASGI middleware that rejects HTTP requests unless their bearer token allows them.
 
+    A request that streams or waits, such as an executor's, ends when its token expires or is
+    revoked.
+
     Args:
         app: The application to protect.
-        check: Decides whether a token grants a permission.
-        routes: If given, the method and path template of every route that exists. Any other
-            path gets status 404, since no token would help.
+        check: Decides whether a token allows a request.
+        routes: The method and path template of every route that exists. Any other path gets
+            status 404, since no token would help.
     """
 
     def __init__(
-        self, app: ASGIApp, check: CapabilityCheck, routes: Iterable[tuple[str, str]] = ()
+        self, app: ASGIApp, check: CapabilityCheck, routes: Iterable[tuple[str, str]]
     ) -> None:
         self._app = app
         self._check = check
-        self._routes = [(method, compile_path(path)[0]) for method, path in routes]
+        self._routes = [(method, path, compile_path(path)[0]) for method, path in routes]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "http":
-            request = Request(scope, receive)
-            if (answer := await self._refusal(request)) is not None:
-                await discard(request.stream())
-                return await answer(scope, receive, send)
-        await self._app(scope, receive, send)
-
-    async def _refusal(self, request: Request) -> Response | None:
-        path = request.scope["path"]
-        methods = [method for method, pattern in self._routes if pattern.match(path)]
-        # Elsewhere the token is checked before the method, which dashboards use to probe a token.
-        is_inference = any(_INFERENCE.fullmatch(f"{method} {path}") for method in methods)
-        if self._routes and (not methods or (is_inference and request.method not in methods)):
-            return await not_found_response(request, HTTPException(405 if methods else 404))
+        if scope["type"] != "http":
+            return await self._app(scope, receive, send)
+        request = Request(scope, receive)
         try:
-            self._admit(request)
+            check = partial(self._check, bearer_of(request), self._route_of(request))
+            check()
+        except HTTPException as error:
+            answer = await not_found_response(request, error)
         except MeshError as error:
-            return await error_response(request, error)
-        return None
+            answer = await error_response(request, error)
+        else:
+            return await self._serve_while(check, request, send)
+        await discard(request.stream())
+        await answer(scope, receive, send)
 
-    def _admit(self, request: Request) -> None:
-        if _INFERENCE.fullmatch(f"{request.method} {request.scope['path']}"):
-            if not is_local_origin(request):
-                message = "address this host as localhost or 127.0.0.1 to use its models"
-                raise MeshError("foreign-origin", message + "; cross-origin requests are refused")
-            with suppress(MeshError):  # fall back to the `read` or `manage` permission
-                return self._check(bearer_of(request), "infer")
-        self._check(bearer_of(request), "read" if request.method == "GET" else "manage")
+    def _route_of(self, request: Request) -> str:
+        """Return a request's method and path template, or "" if its path has no such method.
+
+        Raises:
+            HTTPException: If no token would help.
+            MeshError: "foreign-origin" if a web page may have sent a request for inference.
+        """
+        routes: dict[str, str] = {}
+        for method, path, pattern in self._routes:
+            if pattern.match(request.scope["path"]):
+                routes.setdefault(method, f"{method} {path}")
+        # Elsewhere the token is checked before the method, which dashboards use to probe a token.
+        is_inference = any(map(_INFERENCE.fullmatch, routes.values()))
+        if not routes or (is_inference and request.method not in routes):
+            raise HTTPException(405 if routes else 404)
+        if is_inference and not is_local_origin(request):
+            message = "address this host as localhost or 127.0.0.1 to use its models"
+            raise MeshError("foreign-origin", message + "; cross-origin requests are refused")
+        return routes.get(request.method, "")
+
+    async def _serve_while(self, check: Callable[[], None], request: Request, send: Send) -> None:
+        """Serve a request for as long as `check` passes, but never interrupt a change."""
+        answering = trio.Event()
+        refusals: list[MeshError] = []
+
+        async def note_answer(message: Message) -> None:
+            answering.set()
+            await send(message)
+
+        async def watch() -> None:
+            if request.method != "GET":
+                await answering.wait()
+            try:
+                while True:
+                    await trio.sleep(RECHECK_S)
+                    check()
+            except MeshError as error:
+                refusals.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            await self._app(request.scope, request.receive, note_answer)
+            nursery.cancel_scope.cancel()
+        if refusals and not answering.is_set():
+            answer = await error_response(request, refusals[0])
+            await answer(request.scope, request.receive, send)
 
 
 def is_local_origin(request: Request) -> bool:

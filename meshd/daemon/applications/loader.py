@@ -1,7 +1,8 @@
 """The applications that a daemon hosts, and the hooks through which it calls them.
 
 The daemon knows an application only by its line in `INSTALLED`. That module lists the
-application's HTTP `OPERATIONS`, and has the classes of their handlers in `APPLICATIONS`.
+application's HTTP `OPERATIONS`, and has the classes of their handlers in `APPLICATIONS`. A token
+reaches an operation only once that has a rule in `meshd/daemon/access/rules.py`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from typing import TYPE_CHECKING, ClassVar, TypeVar
 import trio
 
 from meshd.core.ports import WorkerPort
+from meshd.daemon.access.owners import Inventory
+from meshd.daemon.access.rules import Subject, rule_of
 from meshd.daemon.api.schema.jobs import ServiceDetail
 from meshd.daemon.context import DaemonContext
 from protocols.errors import MeshError
@@ -48,8 +51,6 @@ class Application:
 
     targets: ClassVar[tuple[str, ...]] = ()
     """The values of `Target.service` with which streams for this application are opened."""
-    owner_paths: ClassVar[tuple[str, ...]] = ()
-    """Prefixes of the paths that only the control socket serves, since they open local ports."""
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         self._context = context
@@ -64,6 +65,10 @@ class Application:
 
     async def accept(self, stream: MeshStream, target: Target) -> None:
         """Take a stream that another node has opened to one of `targets`."""
+
+    def inventories(self) -> dict[Subject, Inventory]:
+        """Return a function that lists each kind of lasting work that users can start here."""
+        return {}
 
     def metrics(self) -> Iterable[Metric]:
         return ()
@@ -101,8 +106,7 @@ class Applications:
 
     def shared_app(self) -> Starlette:
         """Build the API for clients other than the daemon's owner."""
-        private = tuple(path for each in self.all for path in each.owner_paths)
-        return self.http_app(each for each in self.operations if not each.path.startswith(private))
+        return self.http_app(each for each in self.operations if rule_of(each.request).permissions)
 
     def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         for application in self.all:

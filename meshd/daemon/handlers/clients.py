@@ -9,62 +9,71 @@ from collections.abc import AsyncIterator, Iterator
 
 import msgspec
 
-from meshd.daemon.accounting import current_submitter
-from meshd.daemon.api.auth import AccessRequest, Capability
+from meshd.daemon.access.guard import AccessGuard
+from meshd.daemon.access.rules import rule_of
 from meshd.daemon.api.schema.jobs import JobSummary, ResultRequest, SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
+from meshd.daemon.handlers.job_work import JobWork
 from meshd.daemon.handlers.jobs import JobsApi
-from meshd.daemon.security import read_capability
-from meshd.host.adapters.libp2p.client_requests import ClientIdentity
-from meshd.scheduler.jobs.attempts import first_id
-from meshd.scheduler.jobs.ledger import Submitter
-from meshd.scheduler.jobs.states import JobStatus, Phase
+from meshd.host.adapters.libp2p.client_requests import ClientIdentity, JoinHandler
+from meshd.scheduler.jobs.states import Phase
 from protocols import cid as cids
 from protocols.blob import Chunk
 from protocols.bounds import CHUNK_BYTES_MAX, OUTPUTS_MAX, PUT_BYTES_MAX
-from protocols.client import Get, JobRequest, Kept, Output, Outputs, Result, State, Status, Submit
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.client import (
+    Failure,
+    Get,
+    JobRequest,
+    Kept,
+    Output,
+    Outputs,
+    Result,
+    State,
+    Status,
+    Submit,
+)
+from protocols.errors import InputError, NotFound
 from protocols.jobspec import JobSpec
+from protocols.join import Certified, Join
 from protocols.types import Cid, JobId, NodeId
-
-NEW = JobId("")
-"""Placeholder job id for a request that does not refer to an existing job."""
 
 
 class ClientsApi:
     """The `ClientBackend` that offers the control API's job and blob operations over libp2p.
 
-    These clients are untrusted. They may submit jobs and upload blobs only if the daemon accepts
-    remote jobs, and in a mesh with operators only with a capability that one of them signed. They
-    must give a job's full id, because a prefix could be guessed.
+    These clients are untrusted, so each request passes the guard. They must give a job's full id,
+    because a prefix could be guessed.
     """
 
-    def __init__(self, context: DaemonContext) -> None:
+    def __init__(self, context: DaemonContext, guard: AccessGuard, join: JoinHandler) -> None:
+        self._guard = guard
+        self._join = join
         self._context = context
         self._jobs = JobsApi(context)
         self._blobs = BlobsApi(context)
-        self._granted: dict[JobId, str] = {}
-        """The name of the capability that authorised each job submitted since the daemon
-        started.
-        """
 
     async def job(self, request: JobRequest, caller: ClientIdentity) -> State | Outputs:
         """Answer a client's request to submit a job, get its status or list its outputs."""
+        await self._guard.ready.wait()
         match request:
             case Submit(job=job, spec=spec):
                 return await self._submit(job, spec, caller)
             case Status(job=job):
-                return _state(self._jobs.summary(self._check_full_id(job)))
+                self._check_reader("libp2p Status", job, caller)
+                return _state(self._jobs.summary(job))
             case Result(job=job, first=first):
-                return self._outputs(self._check_full_id(job), first)
+                self._check_reader("libp2p Result", job, caller)
+                return self._outputs(job, first)
 
-    async def get(self, request: Get) -> Iterator[Chunk]:
+    async def get(self, request: Get, caller: ClientIdentity) -> Iterator[Chunk]:
         """Return the requested range of a blob as ordered chunks, always at least one.
 
         Raises:
             MeshError: An error of `BlobsApi.get`.
         """
+        self._guard.authenticate("", caller.peer)
+        self._guard.check(rule_of("libp2p Get"))
         blob = await self._blobs.get(request.cid, request.offset, request.length, CHUNK_BYTES_MAX)
         offsets = itertools.count(request.offset, CHUNK_BYTES_MAX)
         return (Chunk(request.cid, next(offsets), blob.size, data) for data in blob.chunks)
@@ -80,7 +89,9 @@ class ClientsApi:
         Raises:
             MeshError: If one of those checks fails, or with an error of `BlobsApi.put`.
         """
-        self._check(AccessRequest("put", caller.peer), caller)
+        await self._guard.ready.wait()
+        self._guard.authenticate(caller.permit, caller.peer)
+        self._guard.check(rule_of("libp2p Chunk"))
         cids.check(cid)
         size_max = min(PUT_BYTES_MAX, self._context.blobs.bytes_max)
         if size > size_max:
@@ -88,62 +99,27 @@ class ClientsApi:
         await self._blobs.put(data, cid)
         return Kept(cid, size)
 
+    async def join(self, request: Join, peer: NodeId) -> Certified | Failure:
+        """Pass a new node's request to the command that waits for it with the invitation."""
+        self._guard.authenticate("", peer)
+        self._guard.check(rule_of("libp2p Join"))
+        return await self._join(request, peer)
+
     async def _submit(self, job: str, spec: JobSpec, caller: ClientIdentity) -> State:
-        access = AccessRequest("submit", caller.peer, spec.kind, spec.placement)
-        capability = self._check(access, caller, spec, JobId(job))
+        rule = rule_of("libp2p Submit")
+        self._guard.authenticate(caller.permit, caller.peer)
+        self._guard.check_issuer(rule)  # The errors of a job's validation name nodes and operators.
         request = SubmitJobRequest(spec=msgspec.to_builtins(spec), id=job or None)
-        current_submitter.set(Submitter(caller.peer, capability.id if capability else ""))
-        submitted = await self._jobs.submit(request)
-        if capability is not None and not submitted.existing:
-            self._granted[JobId(submitted.identity)] = capability.name
-        return _state(submitted)
+        async with self._guard.starting(rule, JobWork(self._context).submitted(request)):
+            return _state(await self._jobs.submit(request))
 
-    def _check(
-        self,
-        access: AccessRequest,
-        caller: ClientIdentity,
-        spec: JobSpec | None = None,
-        job: JobId = NEW,
-    ) -> Capability | None:
-        """Authorise a client's request and return its capability, or None in an open mesh.
-
-        Raises:
-            MeshError: "remote-not-allowed" if this daemon accepts no remote jobs, or a capability
-                error if the client's capability does not permit the request.
-        """
-        if not self._context.config.accepts_remote_jobs:
-            message = "this daemon takes no work from others; it must run with --accept-jobs yes"
-            raise MeshError("remote-not-allowed", message)
-        if self._context.node.trust.policy.open:
-            return None
-        capability = read_capability(self._context, caller.permit)
-        shards = self._outstanding_shards(capability.name, job) + (len(spec.shards) if spec else 0)
-        capability.check(access, shards, self._context.clock.now())
-        return capability
-
-    def _outstanding_shards(self, capability: str, job: JobId) -> int:
-        """Count the undelivered shards of the running jobs under a capability, except for `job`."""
-        scheduler = self._context.node.scheduler
-        count = 0
-        own = set(map(first_id, scheduler.named(job))) if job else set()
-        for name, granted in list(self._granted.items()):
-            if led := scheduler.coordinator.store.running.get(name):
-                left = len(led.shards) - led.count[Phase.DELIVERED]
-            elif (view := scheduler.find(name)) and view.row.status is JobStatus.RUNNING:
-                left = len(view.rows) - view.count(Phase.DELIVERED)
-            else:
-                del self._granted[name]
-                continue
-            if granted == capability and name not in own:
-                count += left
-        return count
-
-    def _check_full_id(self, job: JobId) -> str:
-        """Return `job` if it is the full id of a known job, else raise NotFound "unknown-job"."""
+    def _check_reader(self, request: str, job: JobId, caller: ClientIdentity) -> None:
+        """Check that a client may read the job with this full id, or raise `MeshError`."""
         scheduler = self._context.node.scheduler
         if not scheduler.named(job) and not scheduler.sink.origins(job):
             raise NotFound("unknown-job", f"this daemon has no job with the id {job}")
-        return job
+        self._guard.authenticate(caller.permit, caller.peer)
+        self._guard.check(rule_of(request), job)
 
     def _outputs(self, job: str, first: int) -> Outputs:
         rows = self._jobs.result(job, ResultRequest())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -75,6 +75,7 @@ class EventLog:
         self._clock = context.clock
         self._driver = context.driver
         self._names = context.names
+        self._owners = context.owners
         self._visible = partial(visible_id, context)
         self._rows: deque[tuple[Instant, bool, JsonObject | Notification]] = deque(maxlen=ROWS_MAX)
         """The recent events, each as its time, whether it belongs in `daemon.log`, and its row.
@@ -156,7 +157,7 @@ class EventLog:
         stamped = self._stamped
         match notification:
             case Note(code=code, fields=fields):
-                return stamped(code, **{key: self._shown(key, fields[key]) for key in fields})
+                return self._note(code, fields)
             case LinkUp(link=link, node=node, dialled=dialled, address=address):
                 self._remember(link, node)
                 return stamped("link-up", node=name(node), dialled=dialled, address=address)
@@ -191,6 +192,11 @@ class EventLog:
                 return stamped(
                     "job", job=shown, what=what, shard=shard, node=holder, code=code or None
                 )
+
+    def _note(self, code: str, fields: Mapping[str, str | float]) -> JsonObject:
+        row = self._stamped(code, **{key: self._shown(key, fields[key]) for key in fields})
+        user_name = self._owners.name_of(row.get("user"))
+        return row | {"user_name": user_name} if user_name else row
 
     def _shown(self, key: str, value: str | float) -> str | float:
         """Return a field of a note as users see it: a node by its name, and a job by its id."""

@@ -6,6 +6,7 @@ import trio
 from msgspec.structs import replace
 
 from meshd.core import JobRetried, JobSubmitted, ReportJob
+from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import needs_one_accelerator
@@ -106,7 +107,7 @@ async def earlier_submission(
     if not await context.driver.wait_until(is_decided, ANSWER_S + (strict_s or 0)):
         raise _outcome_unknown(job)
     known = [view for view in scheduler.named(job) if not is_void(view)]
-    for view in known:
+    for view in (each for each in known if is_visible(each.row.user)):
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
         again = replace(spec, accelerator=chosen)
         # Release 0.4.0 stored the same job without its reservations.

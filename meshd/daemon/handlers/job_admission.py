@@ -19,7 +19,7 @@ from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_sizes import check_sizes, outdated_names, size_warnings
 from meshd.daemon.handlers.nodes import drained_nodes
-from meshd.host.adapters.address import in_base58
+from meshd.daemon.security import find_operator
 from meshd.host.jobfiles import validate
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
@@ -30,7 +30,7 @@ from meshd.scheduler.placement.constraints import (
     missing_features,
 )
 from protocols.bounds import SHARDS_MAX
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.errors import InputError, MeshError
 from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
@@ -352,20 +352,6 @@ def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
             for shard in shards
         ]
     return resolved
-
-
-def find_operator(name: str, policy: TrustPolicy) -> NodeId:
-    """Return the id of the trusted operator with this name or id.
-
-    Raises:
-        NotFound: "unknown-operator" unless exactly one trusted operator matches.
-    """
-    ids = {each.id for each in policy.operators if name == each.name or in_base58(name) == each.id}
-    if len(ids) != 1:
-        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
-        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
-        raise NotFound("unknown-operator", message)
-    return ids.pop()
 
 
 def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobSpec:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_ownership import describe_requester
 from meshd.scheduler.jobs.attempts import first_id
@@ -54,6 +55,15 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     return job, view
 
 
+def user_of_job(context: DaemonContext, job: JobId) -> str | None:
+    """Return the user of the job with this identity, or None for the owner or an unknown job."""
+    scheduler = context.node.scheduler
+    if view := scheduler.latest_attempt(job):
+        return view.row.user
+    users = {row.user for row in scheduler.sink.rows_of(job)} - {None}
+    return users.pop() if len(users) == 1 else None
+
+
 def check_not_expired(context: DaemonContext, job: JobId, name: str) -> None:
     """Raise "results-expired" if this node's retention has deleted the results of a job."""
     if limit := context.node.scheduler.retention.reason(job):
@@ -87,13 +97,14 @@ def _origins(context: DaemonContext, views: Iterable[JobView]) -> dict[JobId, No
 
 
 def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> JobId:
-    """Return the one id that starts with `prefix`. Attempts count as their job."""
+    """Return the caller's one job id that starts with `prefix`. Attempts count as their job."""
 
     def id_of(job: JobId) -> JobId:
         view = context.node.scheduler.find(job)
         return given_id(view) if view else untagged(job.partition("~")[0])
 
-    ids = {id_of(job) for job in known if prefix and job.startswith(prefix[:STEM_KEPT])}
+    jobs = (job for job in known if prefix and job.startswith(prefix[:STEM_KEPT]))
+    ids = {id_of(job) for job in jobs if is_visible(user_of_job(context, job))}
     matches = [job for job in ids if job.startswith(prefix)]
     if len(matches) > 1:
         message = f"{prefix!r} matches {len(matches)} jobs; give a longer id"

@@ -24,4 +24,6 @@ def describe_requester(context: DaemonContext, by: Requester) -> JobRequester:
     """Return who has cancelled or removed a job, as the control API shows it."""
     name = context.names.name_of(by.node)
     who = {None: "an unknown user", "": "the daemon's owner"}.get(by.user, f"user {by.user}")
-    return JobRequester(by.user, by.node, name, f"{who} at {name}")
+    if user_name := context.owners.name_of(by.user):
+        who = f"{user_name} ({who})"
+    return JobRequester(by.user, user_name, by.node, name, f"{who} at {name}")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from meshd.core import JobForgotten
+from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_lookup import find_results
+from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id, untagged
@@ -43,7 +44,8 @@ class JobRemovalApi:
     async def remove_ended(self) -> list[RemovedJob]:
         """Delete all ended jobs that this node accepted or leads, and all ended jobs' results here.
 
-        The jobs of services and of standing jobs are left alone.
+        The jobs of services and of standing jobs are left alone, and so are other users' jobs if
+        the caller has only the permission `work`.
         """
         scheduler = self._scheduler
         jobs = set()
@@ -51,7 +53,8 @@ class JobRemovalApi:
             if not scheduler.sink.is_managed(name):
                 view = scheduler.find(name)
                 jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
-        return await self._remove(sorted(jobs), force=False)
+        covered = (job for job in jobs if is_visible(user_of_job(self._context, job)))
+        return await self._remove(sorted(covered), force=False)
 
     def _refusal(self, job: JobId, *, force: bool) -> MeshError | None:
         scheduler = self._scheduler

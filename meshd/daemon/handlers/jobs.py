@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
 from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
+from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import (
@@ -142,6 +143,8 @@ class JobsApi:
             for name in names[first : first + LISTED_AT_ONCE]:
                 view = self._scheduler.find(name)
                 if view is None or (name not in led and view.row.home != self._context.me):
+                    continue
+                if not is_visible(view.row.user):
                     continue
                 other = latest.get(first_id(view))
                 if other is None or other[2].attempt < attempt_number(view):
@@ -667,6 +670,7 @@ class JobsApi:
             attempt=attempt_number(view),
             sink_failover_at=None if failover_at is None else format_time(failover_at),
             user=row.user,
+            user_name=self._context.owners.name_of(row.user),
             wait=wait,
             led_by=self._other_leader(view) if is_running else None,
             cancelled_by=describe_requester(self._context, by) if by else None,

@@ -13,6 +13,9 @@ import trio
 from msgspec.structs import asdict, replace
 
 from meshd.core import Note, ServiceEnded, ServiceRequested, ServiceWanted
+from meshd.daemon.access.decision import is_visible
+from meshd.daemon.access.owners import Holding
+from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.schema.jobs import (
     AskServiceRequest,
     ServiceAnswer,
@@ -27,6 +30,7 @@ from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import (
     admit,
     check_node_sizes,
+    read_spec,
     reclaim_blobs,
     retirement_warnings,
 )
@@ -58,7 +62,14 @@ class ServicesApi:
         """List the services and served models that were started on this daemon, sorted by name."""
         rows = [self._summary(service) for service in self._services().values()]
         rows += map(_summary_of, self._controlled_models().values())
-        return sorted(rows, key=lambda row: row.service)
+        return sorted((row for row in rows if is_visible(row.user)), key=lambda row: row.service)
+
+    def inventory(self) -> dict[str, Holding]:
+        return {name: Holding(not each.row.stopped) for name, each in self._services().items()}
+
+    def work(self, request: StartServiceRequest) -> RequestedWork:
+        """Describe the work that `start` would start."""
+        return RequestedWork.from_spec(request.service, read_spec(self._context, request.spec))
 
     def get(self, service: str) -> ServiceDetail:
         """Return a service's summary and the history of the nodes that have run it."""
@@ -166,7 +177,12 @@ class ServicesApi:
 
     def _controlled_models(self) -> dict[str, ServiceDetail]:
         """Return the served models whose controller is this daemon, by name."""
-        return {row.service: row for each in self._applications.all for row in each.services()}
+        owners = self._context.owners
+        models = {row.service: row for each in self._applications.all for row in each.services()}
+        for name, model in models.items():
+            model.user = owners.user_of("model", name)
+            model.user_name = owners.name_of(model.user)
+        return models
 
     def _find(self, name: str) -> Service:
         services = self._services()
@@ -183,6 +199,7 @@ class ServicesApi:
         name_of = self._names.name_of
         region = row.spec.placement.region
         standby = service.standby
+        user = self._context.owners.user_of("service", service.name)
         return ServiceSummary(
             service=service.name,
             status="stopped" if row.stopped else "running",
@@ -201,6 +218,8 @@ class ServicesApi:
             gap_ms_max=max(service.gaps_ns, default=0) / MILLISECOND,
             code=row.reason or service.code,
             message=self._diagnosis(service),
+            user=user,
+            user_name=self._context.owners.name_of(user),
         )
 
     def _tenure(self, tenure: Tenure) -> ServiceTenure:

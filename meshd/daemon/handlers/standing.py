@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from fnmatch import fnmatchcase
 from itertools import islice
@@ -18,6 +19,9 @@ from meshd.core import (
     StandingResultsReleased,
 )
 from meshd.core.storage import DAMAGED
+from meshd.daemon.access.decision import is_visible
+from meshd.daemon.access.owners import Holding
+from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.standing import (
     ReleaseResultsRequest,
@@ -42,7 +46,7 @@ from meshd.scheduler.standing.origin_rows import (
     MemberProgress,
     StandingJob,
 )
-from protocols.bounds import LETTER_BYTES_MAX
+from protocols.bounds import LETTER_BYTES_MAX, SLOTS_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import V4, V5, features_of
@@ -67,13 +71,28 @@ class StandingApi:
 
     def all(self) -> list[StandingSummary]:
         """List the standing jobs that were started on this daemon, sorted by name."""
-        return [self.get(name) for name in sorted(self._jobs)]
+        return [row for row in map(self.get, sorted(self._jobs)) if is_visible(row.user)]
+
+    def inventory(self) -> dict[str, Holding]:
+        return {name: Holding(not job.row.stopped) for name, job in self._jobs.items()}
+
+    def work(self, request: StartStandingRequest) -> RequestedWork:
+        """Describe the work that `start` would start, which may fill every slot of its nodes."""
+        spec = self._admit(request.spec)
+        nodes = {node for text in request.nodes for node in self._nodes(text)}
+        if request.replace:
+            nodes |= self._find(request.name).members.keys()
+        beacons = map(self._context.node.scheduler.loads.idle_beacon, nodes)
+        slots = sum(SLOTS_MAX if each is None else max(1, each.slots) for each in beacons)
+        work = RequestedWork.from_spec(request.name, spec, slots)
+        return dataclasses.replace(work, removes_files=request.remove_files)
 
     def get(self, name: str) -> StandingSummary:
         """Return the state of a standing job, and what each of its nodes has last reported."""
         job = self._find(name)
         nodes = [self._node(job, member) for member in job.members.values()]
         nodes.sort(key=lambda each: each.node_name)
+        user = self._context.owners.user_of("standing job", name)
         return StandingSummary(
             name=name,
             status="stopped" if job.has_ended else "stopping" if job.row.stopped else "running",
@@ -86,6 +105,8 @@ class StandingApi:
             version=job.row.order.version,
             remove_files=job.row.order.removes_files,
             expired=job.row.expired,
+            user=user,
+            user_name=self._context.owners.name_of(user),
         )
 
     async def start(self, request: StartStandingRequest) -> StandingSummary:
@@ -221,7 +242,7 @@ class StandingApi:
 
     def _find(self, name: str) -> StandingJob:
         if name not in self._jobs:
-            known = ", ".join(sorted(self._jobs)) or "none"
+            known = ", ".join(row.name for row in self.all()) or "none"
             message = f"this daemon has no standing job {name!r}; its standing jobs: {known}"
             raise NotFound("unknown-job", message)
         return self._jobs[name]

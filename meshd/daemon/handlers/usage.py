@@ -6,6 +6,8 @@ from functools import reduce
 
 import trio
 
+from meshd.daemon.access.decision import is_visible
+from meshd.daemon.access.owners import Owners
 from meshd.daemon.api.schema.usage import JobUsage, UsageReport, UsageRequest, UsageTotals
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.power import J_PER_WH
@@ -59,7 +61,9 @@ class UsageApi:
             raise InputError("bad-time", f"the period is empty on the daemon's clock: {period}")
         head = self._ledger.head
         period_ns = range(since or 0, _LATEST if until is None else until)
-        jobs = await trio.to_thread.run_sync(_jobs_in, self._ledger.entries(), period_ns)
+        jobs = await trio.to_thread.run_sync(
+            _jobs_in, self._ledger.entries(), period_ns, context.owners
+        )
         # A mission clock may have been set back, so entries can lie outside the ledger's lifetime.
         times = [format_time(min(head.began_at, end)), format_time(end)]
         times += [job.accepted_at for job in (*jobs[:1], *jobs[-1:])]
@@ -114,14 +118,18 @@ def _instant(key: str, text: str, now: Instant) -> Instant:
     return min(max(at, 0), _LATEST)
 
 
-def _jobs_in(encoded: list[bytes], period_ns: range) -> list[JobUsage]:
+def _jobs_in(encoded: list[bytes], period_ns: range, owners: Owners) -> list[JobUsage]:
     entries = (
-        each for each in map(ledger_entries.decode, encoded) if each.accepted_at in period_ns
+        each
+        for each in map(ledger_entries.decode, encoded)
+        if each.accepted_at in period_ns and is_visible(each.user)
     )
-    return [_job(each) for each in sorted(entries, key=lambda each: (each.accepted_at, each.id))]
+    return [
+        _job(each, owners) for each in sorted(entries, key=lambda each: (each.accepted_at, each.id))
+    ]
 
 
-def _job(entry: LedgerEntry) -> JobUsage:
+def _job(entry: LedgerEntry, owners: Owners) -> JobUsage:
     return JobUsage(
         job=entry.job,
         attempt=entry.attempt,
@@ -130,6 +138,7 @@ def _job(entry: LedgerEntry) -> JobUsage:
         kind=entry.kind,
         submitter=entry.submitter,
         capability=entry.capability or None,
+        capability_name=owners.name_of(entry.capability),
         region=entry.region or None,
         accepted_at=format_time(entry.accepted_at),
         ended_at=format_time(entry.ended_at) if entry.ended_at else None,

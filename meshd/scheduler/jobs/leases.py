@@ -425,6 +425,7 @@ class Leases(LeaseGrants):
             out_files=row.out_files,
             confirmed=self._confirmed_results(job),
             priority=None if priority == DEFAULT_PRIORITY else priority,
+            user=job.row.user,
         )
         sent = self._messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, number)

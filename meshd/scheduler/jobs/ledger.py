@@ -63,11 +63,13 @@ class Submitter(msgspec.Struct, frozen=True):
     """The peer id of a libp2p client, "api" for the API over TCP, or "local" for the owner."""
     capability: str = ""
     """The id of the capability that allowed the job, or "" if none was needed."""
+    token_user: str = ""
+    """The user of that capability, which is an earlier one's if it succeeds that."""
 
     @property
     def user(self) -> str:
         """The user whose fair share the job counts against, or "" for the daemon's owner."""
-        return self.capability or ("" if self.name == "local" else self.name)
+        return self.token_user or self.capability or ("" if self.name == "local" else self.name)
 
 
 class LedgerEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -95,6 +97,8 @@ class LedgerEntry(msgspec.Struct, frozen=True, array_like=True):
     byte_hops: int = 0
     is_complete: bool = True
     """False if the job may have receipts that never reached this daemon."""
+    user: str = ""
+    """The job's user. It is "" for the daemon's owner, and in the entries of release 0.5.0."""
 
 
 class LedgerHead(msgspec.Struct, frozen=True, array_like=True):
@@ -178,6 +182,20 @@ class UsageLedger:
         """Return a snapshot of all entries in no particular order, encoded for `ledger_entries`."""
         running = (msgspec.msgpack.encode(each.entry) for each in self._accounts.values())
         return [*self._ended.values(), *running]
+
+    def running_under(self, capability: str) -> list[JobId]:
+        """Return the running attempts that were started with the capability of this id."""
+        return [job for job, each in self._accounts.items() if each.entry.capability == capability]
+
+    def token_of(self, job: JobId, client: str) -> str | None:
+        """Return the token with which a libp2p client submitted a job, or None if it did not."""
+        if job in self._accounts:
+            entry: LedgerEntry | None = self._accounts[job].entry
+        else:
+            key = msgspec.msgpack.encode(job)  # Searching the bytes is far quicker than decoding.
+            found = (data for data in reversed(self._ended.values()) if key in data)
+            entry = next((e for e in map(ledger_entries.decode, found) if e.id == job), None)
+        return entry.capability if entry and entry.submitter == client else None
 
     def restore(self, rows: Rows, now: Instant) -> Rows:
         """Load the ledger from the rows of the store, and return the rows that are the node's."""
@@ -358,6 +376,7 @@ def _new_entry(view: JobView, submitter: Submitter) -> LedgerEntry:
         region=_requested_region(spec.placement),
         accepted_at=view.row.submitted_at,
         shards=view.size,
+        user=view.row.user or "",
     )
 
 

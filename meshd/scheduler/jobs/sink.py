@@ -333,7 +333,7 @@ class Sink:
                 row = msgspec.structs.replace(row, urgent=True)
             if self._is_foreign(scheduler, ready):
                 row = msgspec.structs.replace(row, is_foreign=True)
-            row = msgspec.structs.replace(row, stored_at=self._steady.read(now))
+            row = msgspec.structs.replace(row, stored_at=self._steady.read(now), user=ready.user)
             effects.append(self._keep(*key, row))
             self.on_change(ready.job)
             effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))

@@ -211,7 +211,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
-    optional_items = 5
+    optional_items = 6
 
     output: Cid
     name: str
@@ -234,6 +234,8 @@ class ResultRow(LastFieldOptional, frozen=True):
     """True if the program has marked the result as urgent, otherwise None."""
     is_foreign: bool | None = None
     """True if the job belongs to another operator than this node's, otherwise None."""
+    user: Name | None = None
+    """The job's user, or None if that is the owner of its home or was not announced."""
 
     @property
     def cids(self) -> tuple[Cid, ...]:

@@ -116,3 +116,31 @@ def test_a_token_with_costly_rules_is_refused() -> None:
         biscuit_auth.BlockBuilder(facts + rules)
     )
     assert code(bomb.to_base64(), SUBMIT) == "capability-refused"
+
+
+@pytest.mark.parametrize(
+    ("rights", "bounds"),
+    [
+        (("read", "manage"), CapabilityBounds(client=CLIENT)),
+        (("work",), CapabilityBounds(client=CLIENT)),
+        (("read",), CapabilityBounds(kinds=("wasm",))),
+        (("infer",), CapabilityBounds(slots=1)),
+        (("infer",), CapabilityBounds(priority_max=0)),
+        (("work",), CapabilityBounds(priority_max=10)),
+        (("submit",), CapabilityBounds(kinds=("python",))),
+        (("submit",), CapabilityBounds(slots=1 << 63)),
+    ],
+)
+def test_a_bound_that_cannot_be_enforced_is_refused(rights, bounds) -> None:
+    with pytest.raises(InputError) as made:
+        grant(SEED, bounds, rights)
+    with pytest.raises(InputError) as narrowed:
+        attenuate(grant(SEED, WIDE, rights), ACME, bounds)
+    assert made.value.code == narrowed.value.code == "bad-bound"
+
+
+def test_a_holder_changes_neither_user_nor_name_nor_rights() -> None:
+    original = Capability.read(grant(SEED, WIDE, ("work",)), (ACME,))
+    facts = biscuit_auth.BlockBuilder(f'user("{"0" * 16}"); label("root"); right("manage");')
+    forged = Capability.read(original._token.append(facts).to_base64(), (ACME,))
+    assert (forged.user, forged.label, forged.rights) == (original.id, "", {"work"})

@@ -16,9 +16,12 @@ from protocols import BLOB_STREAM, JOB_STREAM
 from protocols.blob import Chunk
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
-from protocols.client import JOB_PROTOCOL, Get, JobRequest, Kept, State
+from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, JobRequest, Kept, State
 from protocols.frame import FrameDecoder, encode_frame
+from protocols.join import JOIN_PROTOCOL, JOIN_STREAM
 from protocols.types import Cid, JobId, NodeId
+
+CODECS = {JOB_PROTOCOL: JOB_STREAM, BLOB_PROTOCOL: BLOB_STREAM, JOIN_PROTOCOL: JOIN_STREAM}
 
 ME = NodeId("me")
 """The peer id of the client that makes most requests."""
@@ -48,7 +51,7 @@ class FakeService:
             raise self.failure
         return RUNNING
 
-    async def get(self, request: Get) -> Iterator[Chunk]:
+    async def get(self, request: Get, caller: ClientIdentity) -> Iterator[Chunk]:
         return self._chunks(request)
 
     def _chunks(self, request: Get) -> Iterator[Chunk]:
@@ -95,13 +98,13 @@ class Caller:
     ended: trio.Event
 
     async def send(self, *messages: Any) -> None:
-        codec: Any = JOB_STREAM if self.protocol == JOB_PROTOCOL else BLOB_STREAM
+        codec = CODECS[self.protocol]
         for message in messages:
             await self.stream.send_all(encode_frame(codec.encode(message)))
 
     async def answer(self) -> list[Any]:
         """Return all messages that the daemon sends until it closes its side of the stream."""
-        codec: Any = JOB_STREAM if self.protocol == JOB_PROTOCOL else BLOB_STREAM
+        codec = CODECS[self.protocol]
         decoder = FrameDecoder()
         frames = []
         while data := await self.stream.receive_some(70_000):

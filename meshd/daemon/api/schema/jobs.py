@@ -105,6 +105,8 @@ class JobRequester(msgspec.Struct):
 
     user: str | None
     """The user's id. It is empty for the owner of that node's daemon, and null if it is unknown."""
+    user_name: str | None
+    """The name that the user's token carries; null if this daemon has seen none."""
     node: str
     """Id of the node at which the request was made."""
     node_name: str
@@ -176,6 +178,8 @@ class JobSummary(msgspec.Struct):
     """The user whose fair share the job counts against: the id of the capability with which it was
     submitted, or the peer id of a client that needed none. It is null for the daemon's owner.
     """
+    user_name: str | None
+    """The name that the user's token carries; null if this daemon has seen none."""
     wait: WaitStatus | None
     """The reason why the job waits; null if a shard is running, if the job has ended, or if another
     node coordinates it.
@@ -650,6 +654,10 @@ class ServiceSummary(msgspec.Struct):
     """Error code of the latest failure; empty if there is none."""
     message: str
     """Human-readable reason why the service is stalled; empty while it makes progress."""
+    user: str | None
+    """Id of the user who started it with a token; null for the daemon's owner."""
+    user_name: str | None
+    """The name that the user's token carries; null if it has none."""
 
 
 class ServiceTenure(msgspec.Struct):

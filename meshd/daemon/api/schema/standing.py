@@ -82,6 +82,10 @@ class StandingSummary(msgspec.Struct):
     """Whether the nodes remove the files that have a result."""
     expired: int
     """Number of results up to `released` that the retention has deleted since the last release."""
+    user: str | None
+    """Id of the user who started it with a token; null for the daemon's owner."""
+    user_name: str | None
+    """The name that the user's token carries; null if it has none."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to the start has any."""
 

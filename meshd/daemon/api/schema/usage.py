@@ -73,6 +73,8 @@ class JobUsage(UsageSums):
     """Number of shards in the job."""
     complete: bool
     """False if the job may have receipts that never reached this daemon."""
+    capability_name: str | None = None
+    """The name that the capability carries; null if it has none."""
 
 
 class UsageReport(msgspec.Struct):

@@ -74,7 +74,7 @@ class ClientBackend(Protocol):
     """The daemon's operations that remote clients may call. Each refuses by raising `MeshError`."""
 
     async def job(self, request: JobRequest, caller: ClientIdentity) -> State | Outputs: ...
-    async def get(self, request: Get) -> Iterator[Chunk]: ...
+    async def get(self, request: Get, caller: ClientIdentity) -> Iterator[Chunk]: ...
     async def put(
         self, cid: Cid, size: int, data: AsyncIterator[bytes], caller: ClientIdentity
     ) -> Kept: ...
@@ -190,7 +190,7 @@ class ClientRequests:
     async def _blob(self, exchange: _Exchange, caller: ClientIdentity, request: Any) -> None:
         match request:
             case Get() as request:
-                for chunk in await self._service.get(request):
+                for chunk in await self._service.get(request, caller):
                     await exchange.send(chunk)
             case Chunk() as first:
                 await self._put(exchange, caller, first)

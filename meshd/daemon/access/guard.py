@@ -1,0 +1,190 @@
+"""Turns each request into an `AccessQuery`, and serves it only if `decide` allows it.
+
+This is the policy enforcement point of the control API and of the libp2p client protocols.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Hashable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Any
+from weakref import WeakValueDictionary
+
+import trio
+
+from meshd.daemon.access.decision import (
+    AccessPolicy,
+    AccessQuery,
+    Principal,
+    current_principal,
+    decide,
+    is_visible,
+)
+from meshd.daemon.access.objects import named_object, replaced_objects, slots_in_use
+from meshd.daemon.access.owners import WorkClaim
+from meshd.daemon.access.rules import MANAGE, AccessRule, Subject, rule_of
+from meshd.daemon.access.work import RequestedWork
+from meshd.daemon.accounting import current_submitter
+from meshd.daemon.api.auth import Capability
+from meshd.daemon.api.http import parse_json
+from meshd.daemon.api.routes import Handler, Operation
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.security import token_issuers
+from meshd.scheduler.jobs.ledger import Submitter
+from protocols.errors import MeshError
+from protocols.types import NodeId
+
+_CLAIMED: tuple[Subject, ...] = ("service", "standing job", "model")
+"""The kinds of work that outlast the daemon's process, and have no user in their own records."""
+
+
+class AccessGuard:
+    """Authenticates the callers of one daemon, and enforces the decisions about their requests."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        trust = context.node.trust
+        self._policy = AccessPolicy(
+            token_issuers(context.config, trust.policy),
+            trust.is_token_revoked,
+            context.config.accepts_remote_jobs,
+            context.config.public_jobs,
+        )
+        self._locks: WeakValueDictionary[Hashable, trio.Lock] = WeakValueDictionary()
+        self.ready = trio.Event()
+        """An event that is set once the daemon has restored its revocations and its work."""
+
+    def authenticate(self, token: str, client: NodeId | None = None) -> None:
+        """Make the current task act for the bearer of a token, which may be empty.
+
+        Args:
+            client: The caller's peer id, or None if it uses the control API.
+
+        Raises:
+            MeshError: "bad-capability" if no trusted operator has signed the token.
+        """
+        trust = self._context.node.trust
+        current_principal.set(Principal(client=client))
+        current_submitter.set(Submitter(client or "api"))
+        if token and not trust.policy.open:
+            capability = Capability.read(token, tuple(each.id for each in trust.policy.operators))
+            # Another operator must not be able to issue a successor to one of our users' tokens.
+            is_ours = capability.operator == trust.operator_of(self._context.me)
+            user = capability.user if is_ours else capability.id
+            current_principal.set(Principal(capability.rights, capability, user, client))
+            current_submitter.set(Submitter(client or "api", capability.id, user))
+
+    def check_bearer(self, token: str, request: str) -> None:
+        """Check an HTTP request by its token and its route alone, before its body is read.
+
+        Args:
+            request: The method and the path template, or "" if the path has no such method.
+        """
+        self.authenticate(token)
+        self.check(rule_of(request) if request else MANAGE)
+
+    def check(self, rule: AccessRule, name: str | None = None) -> None:
+        """Check the current request, which starts no work, and may name an object.
+
+        Raises:
+            MeshError: As `decide` does, or if the named object does not exist.
+        """
+        self._decide(self._query(rule, name))
+
+    def check_issuer(self, rule: AccessRule) -> None:
+        """Check the current request as far as that is possible before its work is known."""
+        self._decide(replace(self._query(rule, None), is_preliminary=True))
+
+    def around(self, operation: Operation, bind: Callable[[Handler], Handler]) -> Handler:
+        """Return the handler of an HTTP operation, behind the checks that need its arguments.
+
+        Args:
+            bind: Turns a method of a handler's class into a coroutine function of this daemon.
+        """
+        rule = rule_of(operation.request)
+        handler = bind(operation.handler)
+        describe = None if operation.starts is None else bind(operation.starts)
+
+        async def guarded(**arguments: Any) -> Any:
+            name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
+            self.check(rule, name)
+            has_token = current_principal.get().capability is not None
+            if describe is None or not (has_token or rule.subject in _CLAIMED):
+                return await handler(**arguments)
+            async with self.starting(rule, await describe(**arguments)):
+                self.check(rule, name)  # The name may have changed hands during the wait.
+                return await handler(**arguments)
+
+        return guarded
+
+    @asynccontextmanager
+    async def starting(self, rule: AccessRule, work: RequestedWork) -> AsyncIterator[None]:
+        """Check the current request against its token's bounds, and let the block start its work.
+
+        Requests that count against the same bound or want the same name take turns, so that none
+        is allowed on the strength of facts that another is about to change.
+
+        Raises:
+            MeshError: As `decide` does, or "unwritable-file" if the claim cannot be stored.
+        """
+        context = self._context
+        subject = rule.subject
+        principal = current_principal.get()
+        capability = principal.capability
+        counted = capability.id if capability and capability.counts_slots else ""
+        is_claimed = subject in _CLAIMED and bool(work.name)
+        keys = (counted, subject if is_claimed else work.name)
+        async with AsyncExitStack() as stack:
+            for key in ((rank, key) for rank, key in enumerate(keys) if key):
+                await stack.enter_async_context(self._locks.setdefault(key, trio.Lock()))
+            is_confined = capability is not None and _is_confined()
+            objects = tuple(replaced_objects(context, subject, work)) if is_confined else ()
+            in_use = slots_in_use(context, counted, subject, work.name) if counted else 0
+            self._decide(AccessQuery(principal, rule, objects, work, in_use))
+            if is_claimed:
+                await stack.enter_async_context(self._claiming(subject, work))
+            yield
+
+    @asynccontextmanager
+    async def _claiming(self, subject: Subject, work: RequestedWork) -> AsyncIterator[None]:
+        """Save whose work is about to start, so that a crash cannot leave it uncounted."""
+        owners = self._context.owners
+        submitter = current_submitter.get()
+        earlier = owners.claim_on(subject, work.name)
+        # A standing job stays its user's if somebody else replaces its program.
+        is_replaced = subject == "standing job" and owners.exists(subject, work.name)
+        user = owners.user_of(subject, work.name) if is_replaced else submitter.user
+        claim = WorkClaim(user or "", submitter.capability, work.slots)
+        owners.set_claim(subject, work.name, claim if claim.user or claim.token else None)
+        try:
+            yield
+        except MeshError:
+            with suppress(MeshError):
+                owners.set_claim(subject, work.name, earlier)
+            raise
+
+    def _query(self, rule: AccessRule, name: str | None) -> AccessQuery:
+        objects = () if name is None else (named_object(self._context, rule.subject, name),)
+        return AccessQuery(current_principal.get(), rule, objects)
+
+    def _decide(self, query: AccessQuery) -> None:
+        decide(query, self._policy, self._context.clock.now())
+        capability = query.principal.capability
+        if capability is not None and query.rule.subject and "read" not in query.rule.permissions:
+            self._context.owners.learn_name(query.principal.user, capability.label)
+            self._context.owners.learn_name(capability.id, capability.label)
+
+
+def _is_confined() -> bool:
+    """Return whether it can matter to the current request whose objects it concerns."""
+    return current_principal.get().client is not None or not is_visible(None)
+
+
+def _name_in(operation: Operation, arguments: dict[str, Any]) -> str | None:
+    """Return the name of the object in a request's path, or the model in OpenAI's request."""
+    if operation.path_parameters:
+        return str(arguments[operation.path_parameters[0]])
+    if operation.body is None:
+        return None
+    return str(parse_json(arguments[operation.body], dict[str, Any]).get("model", ""))

@@ -1,0 +1,84 @@
+"""Looks up whose objects a request concerns, and how many slots a token's work needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from meshd.daemon.access.decision import OwnedObject, current_principal
+from meshd.daemon.access.rules import Subject
+from meshd.daemon.access.work import RequestedWork, unfinished_slots
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_lookup import find_job, find_results, user_of_job
+from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.identity import is_void
+from meshd.scheduler.jobs.states import JobStatus
+from protocols.errors import NotFound
+from protocols.types import JobId
+
+_UNKNOWN: dict[Subject, str] = {
+    "service": "unknown-service",
+    "standing job": "unknown-job",
+    "model": "unknown-model",
+    "executor": "unknown-executor",
+}
+"""The error code for a name that no lasting work of each kind has."""
+
+
+def named_object(context: DaemonContext, subject: Subject, name: str) -> OwnedObject:
+    """Return the object that a request names.
+
+    Raises:
+        MeshError: If there is no such object, or the name of a job is ambiguous. Unlike the errors
+            of the handlers, it does not list the names of other users' objects.
+    """
+    if subject == "job":
+        return _job(context, f"the job {name}", first_id(find_job(context, name)))
+    if subject == "result":
+        return _job(context, f"the job {name}", find_results(context, name)[0])
+    owners = context.owners
+    if subject == "service" and owners.exists("model", name):  # Models are listed as services.
+        subject = "model"
+    if not owners.exists(subject, name):
+        raise NotFound(_UNKNOWN[subject], f"you have no {subject} {name!r} at this daemon")
+    return OwnedObject(f"the {subject} {name}", owners.user_of(subject, name))
+
+
+def replaced_objects(
+    context: DaemonContext, subject: Subject, work: RequestedWork
+) -> Iterator[OwnedObject]:
+    """Yield the existing objects that new work would repeat or replace."""
+    if work.name and subject == "job":
+        for view in context.node.scheduler.named(JobId(work.name)):
+            if not is_void(view):
+                yield _job(context, f"the existing job {work.name}", first_id(view))
+    elif work.name:
+        with suppress(NotFound):
+            yield named_object(context, subject, work.name)
+
+
+def slots_in_use(context: DaemonContext, token: str, subject: Subject, name: str) -> int:
+    """Count the slots of a token's unfinished work, apart from the named work that is replaced."""
+    scheduler = context.node.scheduler
+    repeated = scheduler.named(JobId(name)) if name and subject == "job" else []
+    covered = {view.job for view in repeated}
+    total = 0
+    for other_subject, other_name, slots, jobs in context.owners.running(token):
+        covered |= jobs
+        if (other_subject, other_name) != (subject, name):
+            total += slots
+    for job in context.driver.accounting.ledger.running_under(token):
+        view = None if job in covered else scheduler.find(job)
+        if view is not None and view.row.status is JobStatus.RUNNING:
+            total += unfinished_slots(view)
+    return total
+
+
+def _job(context: DaemonContext, what: str, job: JobId) -> OwnedObject:
+    client = current_principal.get().client
+    token = context.driver.accounting.ledger.token_of(job, client) if client else None
+    trust = context.node.trust
+    is_of_client = token is not None and not any(
+        trust.is_token_revoked(operator.id, token) for operator in trust.policy.operators
+    )
+    return OwnedObject(what, user_of_job(context, job), is_of_client)

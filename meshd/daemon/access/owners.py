@@ -1,0 +1,121 @@
+"""The names of a daemon's users, and which of them started each service, standing job and model.
+
+A job's user is in the job's own record, and the token that started it is in the usage ledger.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.daemon.access.rules import Subject
+from meshd.daemon.saved_files import RestoreFailures, SavedFile
+from protocols.errors import MeshError
+from protocols.types import JobId
+
+USERS_FILE = "users.json"
+"""Name of the file in the daemon's home that stores the users' names and their claims."""
+
+USER_NAMES_MAX = 4_096
+"""Maximum number of tokens whose names a daemon remembers. Older ones are shown by their ids."""
+
+
+class WorkClaim(msgspec.Struct, frozen=True):
+    """The record that some lasting work belongs to a user, and counts against a token."""
+
+    user: str
+    token: str
+    """The id of the token with which the work was started."""
+    slots: int
+
+
+class Holding(NamedTuple):
+    """The state of one service, standing job, served model or executor."""
+
+    is_running: bool
+    claim: WorkClaim | None = None
+    """The claim on work that ends with the daemon, and so is not saved."""
+    jobs: frozenset[JobId] = frozenset()
+    """The jobs whose slots the claim already covers."""
+
+
+Inventory: TypeAlias = Callable[[], Mapping[str, Holding]]
+"""A function that returns all work of one kind that was started at this daemon, by name."""
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    names: dict[str, str] = {}
+    """The name of each user and each token by its id, oldest first."""
+    claims: dict[Subject, dict[str, WorkClaim]] = {}
+
+
+class Owners:
+    """Keeps the users' names and claims across restarts. Work without a claim is the owner's."""
+
+    def __init__(self, home: Path, failures: RestoreFailures) -> None:
+        self.inventories: dict[Subject, Inventory] = {}
+        """The inventory of each kind of lasting work, which its handlers add."""
+        self._file = SavedFile(home / USERS_FILE, _Saved, failures)
+        self._saved = _Saved()
+
+    def restore(self) -> None:
+        loss = "the users' services, standing jobs and models belong to the daemon's owner"
+        advice = "stop them, and let their users start them again"
+        self._saved = self._file.restore(loss, advice) or _Saved()
+
+    def name_of(self, user: str | None) -> str | None:
+        """Return the name of the user or the token with this id, or None if none is known."""
+        return self._saved.names.get(user or "")
+
+    def learn_name(self, user: str, name: str) -> None:
+        """Remember the name of a user or a token. A full disk must not refuse their request."""
+        if name and self._saved.names.get(user) != name:
+            names = list({**self._saved.names, user: name}.items())[-USER_NAMES_MAX:]
+            self._saved = replace(self._saved, names=dict(names))
+            with suppress(MeshError):
+                self._file.write(self._saved)
+
+    def exists(self, subject: Subject, name: str) -> bool:
+        return name in self.inventories[subject]()
+
+    def claim_on(self, subject: Subject, name: str) -> WorkClaim | None:
+        """Return the claim on some work, or None if it has none or no longer exists."""
+        holding = self.inventories[subject]().get(name)
+        if holding is None:
+            return None
+        return holding.claim or self._saved.claims.get(subject, {}).get(name)
+
+    def user_of(self, subject: Subject, name: str) -> str | None:
+        """Return the user who started some work, or None if no user has."""
+        claim = self.claim_on(subject, name)
+        return claim.user or None if claim else None
+
+    def set_claim(self, subject: Subject, name: str, claim: WorkClaim | None) -> None:
+        """Save or delete the claim on a name, and drop those on work that no longer exists.
+
+        Raises:
+            MeshError: "unwritable-file" if the change cannot be stored.
+        """
+        before = self._saved.claims.get(subject, {})
+        if before.get(name) == claim:
+            return
+        others = self.inventories[subject]().keys() - {name}
+        claims = {key: each for key, each in before.items() if key in others}
+        if claim is not None:
+            claims[name] = claim
+        saved = replace(self._saved, claims={**self._saved.claims, subject: claims})
+        self._file.write(saved)
+        self._saved = saved
+
+    def running(self, token: str) -> Iterator[tuple[Subject, str, int, frozenset[JobId]]]:
+        """Yield the kind, name, slots and jobs of all lasting work that counts against a token."""
+        for subject, inventory in self.inventories.items():
+            for name, holding in inventory().items():
+                claim = holding.claim or self._saved.claims.get(subject, {}).get(name)
+                if holding.is_running and claim is not None and claim.token == token:
+                    yield subject, name, claim.slots, holding.jobs

@@ -1,0 +1,41 @@
+"""Describes every way of starting work in the same terms, to which a token's bounds apply."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshd.scheduler.jobs.states import JobView, Phase
+from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec
+
+
+@dataclass(frozen=True, slots=True)
+class RequestedWork:
+    """The work that a request would start: a job, a service, an executor or the like."""
+
+    name: str
+    """The id or name that the caller has chosen for it, or "" if the daemon chooses one."""
+    kinds: tuple[str, ...]
+    """The kinds of program in all of its stages."""
+    slots: int
+    """The number of slots that it needs if all of it runs at once."""
+    placements: tuple[PlacementSpec, ...]
+    """The constraints of each place at which it runs. There is at least one."""
+    priority: int = DEFAULT_PRIORITY
+    removes_files: bool = False
+    """Whether it deletes the published files that it has processed."""
+
+    @classmethod
+    def from_spec(cls, name: str, spec: JobSpec, slots: int | None = None) -> RequestedWork:
+        """Describe a job. Unless `slots` is given, it needs those of all its shards and copies."""
+        if slots is None:
+            slots = spec.voters * sum(spec.work(shard).limits.slots for shard in spec.shards)
+        kinds = tuple(dict.fromkeys(work.kind for work in spec.works))
+        return cls(name, kinds, slots, (spec.placement,), spec.priority)
+
+
+def unfinished_slots(view: JobView) -> int:
+    """Return the slots of a job's shards that have no result yet, with their possible copies."""
+    spec = view.row.spec
+    rows = zip(spec.shards, view.rows, strict=False)  # The rows of copies follow those of shards.
+    shards = (shard for shard, row in rows if row.phase is not Phase.DELIVERED)
+    return spec.voters * sum(spec.work(shard).limits.slots for shard in shards)
