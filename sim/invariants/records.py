@@ -12,7 +12,14 @@ from meshd.core import Effect, ElementsReceived, Note, SendFrame, Started
 from meshd.core.roster import decode_entry
 from meshd.network.gossip.gossip import SEQUENCE_ROW
 from protocols import gossip as wire
-from protocols.certificate import DOMAIN, ELEMENTS, Certificate, Revocations, SignedCertificate
+from protocols.certificate import (
+    DOMAIN,
+    ELEMENTS,
+    Certificate,
+    Revocations,
+    SignedCertificate,
+    TokenRevocation,
+)
 from protocols.link import Hello
 from protocols.record import DOMAIN as RECORD_DOMAIN
 from protocols.record import Beacon, Orbit, Presence, Statement
@@ -164,7 +171,7 @@ class RecordAuthorization(Invariant):
         author = NodeId(statement.author)
         body = statement.body
         operators = [operator.id for operator in host.config.trust.operators]
-        if isinstance(body, Revocations):
+        if isinstance(body, Revocations | TokenRevocation):
             return author in operators
         if isinstance(body, Presence):
             certificate = self._certificate(host, author, body.certificate)

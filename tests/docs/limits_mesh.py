@@ -269,7 +269,7 @@ OPERATORS = (
     Limit(
         "expired revoked tokens that a node remembers", "meshd.core.trust:EXPIRED_TOKENS_MAX", ""
     ),
-    Limit("tokens whose names a daemon remembers", "meshd.daemon.access.owners:USER_NAMES_MAX", ""),
+    Limit("tokens whose names a daemon remembers", "meshd.daemon.access:USER_NAMES_MAX", ""),
     Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),
 )
 """The rows of the limits page for operators."""

@@ -26,6 +26,7 @@ from meshd.scheduler.jobs.states import JobRow, JobStatus, Phase, ShardRow
 from protocols import receipt, record
 from protocols.blob import BlobMessage
 from protocols.bounds import ROW_BYTES_MAX
+from protocols.certificate import TokenRevocation
 from protocols.cid import cid_of
 from protocols.errors import MALFORMED, ProtocolError
 from protocols.forward import Hop, Packet, Parcel, Undelivered, authentic
@@ -150,6 +151,7 @@ def _made_up(kind: type, world: World, at: Instant) -> Any:
         record.LinkState: record.LinkState(
             (record.StandingLink(tag_of(world.host("b").id), 1),), ()
         ),
+        TokenRevocation: TokenRevocation("0" * 16, at + HOUR),
         Orbit: orbit_of(elements, at - at % TICK_NS + TICK_NS, None),
         SkyManifest: SkyManifest((ListedVersion(1, at - at % TICK_NS, at, cid_of(b"sky"), 3),)),
     }.get(kind) or msgspec.convert(alterations_in(world).example(types.type_info(kind)), kind)

@@ -293,7 +293,8 @@ def _explain(failure: str, request: AccessRequest, shards: int) -> str:
     if limits := re.findall(r"\$n <= (\d{1,19})", failure):
         reasons.append(
             f"its unfinished work would need {shards:,} slots, and its limit is "
-            f"{min(map(int, limits)):,}; ask for fewer, or wait for other work to end"
+            f"{min(map(int, limits)):,}; ask for fewer shards, workers or replicas, or wait for "
+            "other work to end"
         )
     if limits := re.findall(r"\$p <= (\d)", failure):
         reasons.append(f"its highest priority is {min(limits)}, and this has {request.priority}")
