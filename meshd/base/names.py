@@ -81,3 +81,10 @@ def not_found(code: str, kind: str, name: str, known: Iterable[str]) -> NotFound
     `kind` is the noun for what was looked up, such as "city".
     """
     return NotFound(code, f"no {kind} is called {name!r}{did_you_mean(name, known, 3)}")
+
+
+def matching_models(text: str, names: Collection[str]) -> list[str]:
+    """Return the names of models that a text means, ignoring case, "owner/" and ".onnx"."""
+    wanted = text.rpartition("/")[2].lower()
+    exact = [name for name in names if name.lower() == wanted]
+    return exact or [name for name in names if name.lower() == wanted.removesuffix(".onnx")]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import UNSET, UnsetType
@@ -300,6 +300,8 @@ class ServiceWanted:
     """Interval between two turns."""
     turns: int = 0
     """Number of turns to run, or 0 to run until the service is stopped."""
+    user: str | UnsetType = field(default=UNSET, kw_only=True)
+    """The user whose jobs the turns are, or UNSET for the daemon's owner."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from dataclasses import replace
 
-from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist
+from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ServiceWanted
 from meshd.scheduler.jobs.ledger import Submitter, UsageLedger
 from meshd.scheduler.jobs.scheduler import Scheduler
 
@@ -33,7 +33,7 @@ class Accounting:
         A new job names its user in the event itself, so that a recording replays the same shares.
         """
         submitter = current_submitter.get()
-        if isinstance(event, JobSubmitted) and submitter.user:
+        if isinstance(event, JobSubmitted | ServiceWanted) and submitter.user:
             event = replace(event, user=submitter.user)
         if isinstance(event, JobSubmitted | JobRetried):
             self._submitters[id(event)] = submitter

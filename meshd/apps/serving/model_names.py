@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from meshd.base.names import did_you_mean
+from meshd.base.names import did_you_mean, matching_models
 from meshd.daemon.context import DaemonContext
 from protocols.errors import NotFound
 from protocols.features import MODEL, MODEL_NAME_MAX
@@ -75,9 +75,8 @@ def find_model(context: DaemonContext, text: str, *, orphaned: bool = False) -> 
         NotFound: "unknown-model" if no model matches.
     """
     models = _advertised(context) if orphaned else published_models(context)
-    wanted = text.rpartition("/")[2].lower()
-    matches = [each for each in models if wanted.removesuffix(".onnx") == each.name.lower()]
-    matches = [each for each in models if wanted == each.name.lower()] or matches
+    meant = matching_models(text, [each.name for each in models])
+    matches = [each for each in models if each.name in meant]
     if not matches:
         names = [each.name for each in published_models(context)]
         hint = did_you_mean(text, names) or f"; served models: {', '.join(names[:10]) or 'none'}"

@@ -22,7 +22,7 @@ from meshd.apps.serving.model_names import (
 )
 from meshd.apps.serving.schema import FramesRequest, ListModelsRequest, ServedModel, ServeRequest
 from meshd.daemon.access.decision import is_visible
-from meshd.daemon.access.owners import Holding, Inventory
+from meshd.daemon.access.owners import Holding, Inventory, WorkClaim
 from meshd.daemon.access.rules import Subject
 from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.http import Duplex
@@ -93,9 +93,12 @@ class ModelsApi(Application):
         return {"model": self._inventory}
 
     def _inventory(self) -> dict[str, Holding]:
+        """List the models. One that was served from another daemon belongs to no user here."""
         groups = self._groups()
         own = groups.own() if groups else []
-        return {group.deployment.spec.name: Holding(is_running=True) for group in own}
+        of_nobody = Holding(is_running=True, claim=WorkClaim("", "", 0))
+        holdings = {model.name: of_nobody for model in published_models(self._context)}
+        return holdings | {group.deployment.spec.name: Holding(is_running=True) for group in own}
 
     def work(self, request: ServeRequest) -> RequestedWork:
         """Describe the work that `serve` would start, with as many replicas as it may scale to."""

@@ -63,7 +63,7 @@ class AccessQuery:
     slots_in_use: int = 0
     """The slots of the other unfinished work that was started here with the same token."""
     is_preliminary: bool = False
-    """Whether the request's work is not read yet, so that a second query checks the bounds."""
+    """Whether the request's work is not read yet, so that a second query will follow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
         return
     _check_token(principal, policy)
     permission = _permission(principal, query.rule)
-    if principal.capability is not None and not query.is_preliminary:
+    if principal.capability is not None:
         _check_bounds(principal.capability, permission, query, now)
     if permission in _FOR_ALL_USERS:
         return
@@ -172,7 +172,8 @@ def _check_bounds(
     if work is None:
         # Tokens of earlier releases exempt only uploads from their bounds on work.
         is_like_upload = permission == "submit" and "put" in capability.rights
-        capability.check(AccessRequest("put" if is_like_upload else permission, client), 0, now)
+        if is_like_upload or not query.is_preliminary:
+            capability.check(AccessRequest("put" if is_like_upload else permission, client), 0, now)
         return
     assert work.kinds and work.placements
     for kind, placement in product(work.kinds, work.placements):

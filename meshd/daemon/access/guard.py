@@ -92,7 +92,7 @@ class AccessGuard:
         """
         self._decide(self._query(rule, name))
 
-    def check_issuer(self, rule: AccessRule) -> None:
+    def check_in_advance(self, rule: AccessRule) -> None:
         """Check the current request as far as that is possible before its work is known."""
         self._decide(replace(self._query(rule, None), is_preliminary=True))
 
@@ -107,9 +107,14 @@ class AccessGuard:
         describe = None if operation.starts is None else bind(operation.starts)
 
         async def guarded(**arguments: Any) -> Any:
+            # A token's wider permissions for other requests must not widen the reach of this one.
+            principal = current_principal.get()
+            current_principal.set(
+                replace(principal, rights=principal.rights & set(rule.permissions))
+            )
             name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
             self.check(rule, name)
-            has_token = current_principal.get().capability is not None
+            has_token = principal.capability is not None
             if describe is None or not (has_token or rule.subject in _CLAIMED):
                 return await handler(**arguments)
             async with self.starting(rule, await describe(**arguments)):

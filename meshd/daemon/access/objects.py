@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
+from meshd.base.names import matching_models
 from meshd.daemon.access.decision import OwnedObject, current_principal
 from meshd.daemon.access.rules import Subject
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
@@ -37,8 +38,10 @@ def named_object(context: DaemonContext, subject: Subject, name: str) -> OwnedOb
     if subject == "result":
         return _job(context, f"the job {name}", find_results(context, name)[0])
     owners = context.owners
-    if subject == "service" and owners.exists("model", name):  # Models are listed as services.
-        subject = "model"
+    if subject == "model":
+        name = next(iter(matching_models(name, owners.inventories["model"]())), name)
+    elif subject == "service" and not owners.exists(subject, name) and owners.exists("model", name):
+        subject = "model"  # Models are listed as services too.
     if not owners.exists(subject, name):
         raise NotFound(_UNKNOWN[subject], f"you have no {subject} {name!r} at this daemon")
     return OwnedObject(f"the {subject} {name}", owners.user_of(subject, name))
@@ -53,8 +56,10 @@ def replaced_objects(
             if not is_void(view):
                 yield _job(context, f"the existing job {work.name}", first_id(view))
     elif work.name:
-        with suppress(NotFound):
-            yield named_object(context, subject, work.name)
+        # Models and services share their names.
+        for kind in (subject, "service") if subject == "model" else (subject,):
+            with suppress(NotFound):
+                yield named_object(context, kind, work.name)
 
 
 def slots_in_use(context: DaemonContext, token: str, subject: Subject, name: str) -> int:

@@ -39,13 +39,13 @@ class Holding(NamedTuple):
 
     is_running: bool
     claim: WorkClaim | None = None
-    """The claim on work that ends with the daemon, and so is not saved."""
+    """The claim on the work if it is not a saved one, as for an executor."""
     jobs: frozenset[JobId] = frozenset()
     """The jobs whose slots the claim already covers."""
 
 
 Inventory: TypeAlias = Callable[[], Mapping[str, Holding]]
-"""A function that returns all work of one kind that was started at this daemon, by name."""
+"""A function that returns all work of one kind that a request can name, by that name."""
 
 
 class _Saved(msgspec.Struct, frozen=True):

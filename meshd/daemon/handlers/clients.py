@@ -108,7 +108,7 @@ class ClientsApi:
     async def _submit(self, job: str, spec: JobSpec, caller: ClientIdentity) -> State:
         rule = rule_of("libp2p Submit")
         self._guard.authenticate(caller.permit, caller.peer)
-        self._guard.check_issuer(rule)  # The errors of a job's validation name nodes and operators.
+        self._guard.check_in_advance(rule)  # The errors of validation name nodes and operators.
         request = SubmitJobRequest(spec=msgspec.to_builtins(spec), id=job or None)
         async with self._guard.starting(rule, JobWork(self._context).submitted(request)):
             return _state(await self._jobs.submit(request))

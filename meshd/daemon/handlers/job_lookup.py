@@ -116,7 +116,7 @@ def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> J
 
 def _unknown(context: DaemonContext, name: str) -> NotFound:
     if by := context.node.scheduler.removals.log.find(JobId(name)):
-        who = describe_requester(context, by).description
+        who = describe_requester(context, by).description if is_visible(by.user) else "someone else"
         return NotFound("unknown-job", f"no job {name!r} here; it was removed by {who}")
     return NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
 

@@ -158,7 +158,7 @@ class ServicesApi:
 
     async def stop(self, service: str) -> ServiceDetail:
         """Stop a service so that it runs no more turns. Its last state is kept."""
-        for application in self._applications.all:
+        for application in self._applications.all if service in self._controlled_models() else ():
             if (stopped := await application.stop_service(service)) is not None:
                 return stopped
         await self._driver.submit(ServiceEnded(self._find(service).name))
@@ -176,13 +176,13 @@ class ServicesApi:
         return {service.name: service for service in self._context.node.services.view()}
 
     def _controlled_models(self) -> dict[str, ServiceDetail]:
-        """Return the served models whose controller is this daemon, by name."""
+        """Return the models that this daemon controls and the caller may see, by name."""
         owners = self._context.owners
         models = {row.service: row for each in self._applications.all for row in each.services()}
         for name, model in models.items():
             model.user = owners.user_of("model", name)
             model.user_name = owners.name_of(model.user)
-        return models
+        return {name: model for name, model in models.items() if is_visible(model.user)}
 
     def _find(self, name: str) -> Service:
         services = self._services()

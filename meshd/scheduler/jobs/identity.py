@@ -110,3 +110,8 @@ def meant_by_id(views: list[JobView], me: NodeId) -> list[JobView]:
 def is_task(job: JobId) -> bool:
     """Return whether a job's id has the form of one that runs a task of a standing job."""
     return _TASK.fullmatch(job) is not None
+
+
+def is_turn(job: JobId, name: str) -> bool:
+    """Return whether the job with this identity and name has the form of a service's turn."""
+    return name == job and "." in job and job.rpartition(".")[2].isdigit()

@@ -40,6 +40,7 @@ from meshd.core import (
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.identity import is_turn
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.placement.broker import NODES_MAX
@@ -93,6 +94,8 @@ TURN_MARGIN_NS = SECOND
 class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The persistent record of a service, which survives a restart of the node that manages it."""
 
+    optional_items = 2
+
     spec: JobSpec
     """The single-shard job that each turn runs. Its placement region is the service's region."""
     every_ns: Duration
@@ -115,6 +118,8 @@ class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The node that currently runs the service's turns; None at first and after a failure."""
     reason: str | None = None
     """The error code with which the service was cancelled, or None if it was not."""
+    user: str | None = None
+    """The user whose jobs the turns are, or None for the daemon's owner."""
 
 
 service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(ServiceRow)
@@ -286,7 +291,9 @@ class Services:
             return [Note("services-full", {"service": wanted.service})]
         runs = known.row.runs if known else 0
         spec = job_specs.decode(wanted.spec)
-        row = ServiceRow(spec, wanted.every_ns, now, wanted.turns, runs=runs)
+        row = ServiceRow(
+            spec, wanted.every_ns, now, wanted.turns, runs=runs, user=wanted.user or None
+        )
         service = self._services[wanted.service] = Service(wanted.service, row, now, now)
         return [*self._evict(), _persist(service), *self._pin(row), *self._advance(service, now)]
 
@@ -332,7 +339,8 @@ class Services:
                 if row.job is not None:
                     self._jobs[row.job] = service
                 effects += [] if row.stopped else self._pin(row)
-        for job in (view.job for view in self._scheduler.coordinator.view()):
+        views = self._scheduler.coordinator.view()
+        for job in (view.job for view in views if is_turn(view.job, view.row.spec.name)):
             known = self._services.get(job.rpartition(".")[0])
             if known is not None and job not in (known.row.job, known.row.maker):
                 effects += [JobCancelled(job), JobForgotten(job)]
@@ -458,8 +466,10 @@ class Services:
     ) -> JobSubmitted:
         """Build the job that runs one turn on `node`, with `requests` appended as arguments."""
         row = service.row
-        job = JobId(f"{service.name}.{row.runs + 1}")
-        service.row = replace(row, runs=row.runs + 1)
+        runs = row.runs + 1
+        while self._scheduler.named(job := JobId(f"{service.name}.{runs}")):
+            runs += 1  # A user has given this id to a job, which the turn must not hide.
+        service.row = replace(row, runs=runs)
         self._jobs[job] = service
         turn = row.spec.shards[0]
         spec = replace(
@@ -470,7 +480,7 @@ class Services:
             placement=PlacementSpec(nodes=(node,)),
             guardians=1,  # No replication: only this node decides which state is current.
         )
-        return JobSubmitted(job, msgpack.encode(spec))
+        return JobSubmitted(job, msgpack.encode(spec), user=row.user or msgspec.UNSET)
 
     # --- the successor --------------------------------------------------------------------------
 

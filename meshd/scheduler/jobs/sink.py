@@ -11,7 +11,7 @@ from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJo
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import attempt_ids
-from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, stem_of
+from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, is_turn, stem_of
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -119,8 +119,7 @@ class Sink:
     def is_managed(self, job: JobId) -> bool:
         """Return whether a service, standing job or parent job takes and deletes the results."""
         row = next(iter(self.by_job.get(job, {}).values()), None)
-        is_turn = row is not None and row.name == job and job.rpartition(".")[2].isdigit()
-        return (is_turn and "." in job) or CHILD_MARK in job or is_task(job)
+        return (row is not None and is_turn(job, row.name)) or CHILD_MARK in job or is_task(job)
 
     def has_ended(self, job: JobId, now: Instant) -> bool:
         """Return whether a job with results here is known to have ended, or must have by now."""

@@ -134,6 +134,41 @@ async def test_an_accepted_operator_cannot_pose_as_one_of_our_users(fast_group) 
         await shared.restart(accept_tokens=("typo",))
 
 
+async def test_a_service_leaves_the_jobs_alone_that_are_named_like_its_turns(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start()
+    alice, bob = shared.token("work"), shared.token("work")
+    names = ("report.1", "report.final")
+    for name in names:
+        await complete(shared, alice, name)
+    assert await shared.outcome(bob, "services", "report") == "ok"
+    await until(lambda: bool(shared.daemon.node.scheduler.coordinator.store.running))
+    assert [row["job"] for row in (await shared.ask(bob, "GET", "/jobs")).json()] == ["report.2"]
+    await shared.ask(bob, "POST", "/services/report/stop")
+    await shared.restart()
+    for name in names:
+        assert (await shared.ask(alice, "GET", f"/jobs/{name}/result")).json()[0]["bytes"] == 5
+    assert await shared.outcome(alice, "served", "report") == REFUSED
+
+
+async def test_seeing_all_work_does_not_allow_changing_it(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start()
+    await complete(shared, shared.token("work"), "hers")
+    token = shared.token("work", "read", "infer")
+    assert code_of(await shared.ask(token, "POST", "/jobs/hers/remove")) == REFUSED
+    assert (await shared.ask(token, "POST", "/jobs/remove-ended")).json() == []
+    assert code_of(await shared.ask(token, "GET", "/jobs/hers")) == "ok"
+
+
+async def test_every_spelling_of_a_model_belongs_to_its_user(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start()
+    alice, bob = shared.token("work"), shared.token("work")
+    assert await shared.outcome(alice, "served", "Tiny") == "ok"
+    for name in ("tiny", "Tiny.onnx", "org/Tiny"):
+        answers = [await shared.ask(token, "GET", f"/models/{name}") for token in (alice, bob)]
+        assert list(map(code_of, answers)) == ["ok", REFUSED]
+    assert await shared.outcome(bob, "served", "tiny.onnx") == REFUSED
+
+
 def test_the_oldest_names_are_forgotten_at_the_limit(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(owners, "USER_NAMES_MAX", 2)
     known = owners.Owners(tmp_path, None)
