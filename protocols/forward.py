@@ -76,11 +76,13 @@ class PacketIds:
     Args:
         author: The node that sends the packets.
         use: A short label that distinguishes this generator from others on the same node.
+        start: The counter's initial value, of at most 48 bits. A random one keeps ids unique even
+            if the clock repeats its readings after a restart.
     """
 
-    def __init__(self, author: NodeId, use: str) -> None:
+    def __init__(self, author: NodeId, use: str, start: int = 0) -> None:
         self._prefix = f"{author[-8:]}{use}"
-        self._count = 0
+        self._count = start
 
     def next(self, now: Instant) -> PacketId:
         self._count += 1

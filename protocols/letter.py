@@ -16,6 +16,15 @@ from protocols.bounds import LETTER_BYTES_MAX, Code, Count, Name, Nanoseconds, P
 INBOX = "inbox"
 """The application port to which a letter is delivered if the sender names none."""
 
+STREAM_PASSED = "stream-passed"
+"""Code of a letter that can never be read in order, because its stream is past its number."""
+
+DISK_EPOCH_LIMIT = 1 << 53
+"""Highest epoch of a disk. Up to it, JavaScript's numbers are exact."""
+
+DiskEpoch: TypeAlias = Annotated[int, Meta(ge=0, le=DISK_EPOCH_LIMIT)]
+"""The random identity of the disk that numbered a letter, or 0 if it is unknown."""
+
 
 class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
     """A durable message from an application on one node to an application on another.
@@ -39,6 +48,8 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
     """Number of the latest earlier letter in the stream that is still unacknowledged, or 0."""
     gap_until: Nanoseconds = 0
     """Mission time by which all earlier letters of the stream have arrived or expired."""
+    epoch: DiskEpoch = 0
+    """Identity of the disk that gave `number`. It is 0 outside a stream and up to release 0.5.0."""
 
 
 class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
@@ -46,7 +57,7 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
 
     letter: Packet_
     code: Code
-    """The code "ok" if the letter is on the receiver's disk, otherwise why it was refused."""
+    """The code "ok" if the letter is or has been readable, otherwise why it was refused."""
 
 
 LetterMessage: TypeAlias = Letter | Receipt

@@ -8,6 +8,8 @@ from typing import Any
 from meshd.base.escaping import for_terminal
 from meshd.base.waits import Backoff
 from meshd.client.connection import Client
+from protocols.errors import MeshError
+from protocols.letter import STREAM_PASSED
 from protocols.types import SECOND
 
 RECEIPT_POLL_BACKOFF = Backoff(2 * SECOND, 60 * SECOND)
@@ -31,6 +33,9 @@ def await_receipt(
 
     Returns:
         The letter's final `SentLetter` record, and the text of the last refusal or "".
+
+    Raises:
+        MeshError: "stream-passed" if the receiver has refused the letter for good.
     """
     refusal = ""
     obstacle = None
@@ -46,4 +51,10 @@ def await_receipt(
         polls += 1
         poll_s = RECEIPT_POLL_BACKOFF.delay_ns(polls) / SECOND
         answer = client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
+    if answer.get("refused") == STREAM_PASSED:
+        message = (
+            f"{node} refuses letter {answer['letter']}, because its stream is already past it; "
+            "send it again unless it has been read"
+        )
+        raise MeshError(STREAM_PASSED, message)
     return answer, refusal

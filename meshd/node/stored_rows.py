@@ -35,8 +35,17 @@ from meshd.network.forwarding.standing_links import STANDING_ROW
 from meshd.network.gossip.gossip import SEQUENCE_ROW
 from meshd.network.gossip.saved_statements import SAVED_ROW
 from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
-from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
-from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
+from meshd.network.letters.mailbox import (
+    EARLY_ROW,
+    EPOCHS_ROW,
+    MAIL_ROW,
+    STREAM_ROW,
+    TAKEN_ROW,
+    StoredLetter,
+    epochs_rows,
+)
+from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW, RESTORED_COUNT_ROW
+from meshd.network.letters.outbox import LETTER_ROW, PostedLetter
 from meshd.network.membership.renewals import RENEWAL_ROW, read_renewal_row
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.node.health.dossiers import DOSSIER_ROW, dossier_rows
@@ -68,6 +77,7 @@ from meshd.scheduler.standing.removals import PROCESSED_ROW
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.certificate import SignedCertificate
 from protocols.errors import UNREADABLE
+from protocols.letter import DiskEpoch
 from protocols.record import Record
 
 Rows: TypeAlias = tuple[tuple[str, bytes], ...]
@@ -98,11 +108,14 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     ),
     ORIGINAL_ROW: original_rows.decode,
     **dict.fromkeys((HOLDER_ROW, EXCLUDED_ROW), bytes.decode),
+    EPOCH_ROW: partial(msgspec.json.decode, type=DiskEpoch),
+    EPOCHS_ROW: epochs_rows.decode,
     LETTER_ROW: partial(_decode, type=PostedLetter),
     **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),
     **dict.fromkeys(
-        (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW, SITE_ROW), partial(msgspec.json.decode, type=Count)
+        (SEQUENCE_ROW, COUNT_ROW, RESTORED_COUNT_ROW, STREAM_ROW, SITE_ROW),
+        partial(msgspec.json.decode, type=Count),
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
     ADOPTED_ROW: adopted_rows.decode,

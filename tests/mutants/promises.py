@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from meshd.core import Persist
-from meshd.network.letters import outbox
+from meshd.network.letters.numbering import EPOCH_ROW, StreamNumbering
 from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import JobStore
 from tests.mutants.registry import mutant
 
 
-@mutant("a sender that has lost its disk numbers its letters from 1", outbox, "COUNT_START_MAX")
+@mutant("a sender that has lost its disk reuses its epoch and numbers", StreamNumbering, "restore")
 def stream_numbers_restart(original):
-    return 0
+    return lambda self, rows, now: original(self, {**rows, EPOCH_ROW: b"1"}, 0)
 
 
 @mutant("a sink that restarts mixes up the results of a job's shards", Sink, "restore")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
@@ -28,6 +29,7 @@ from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.forward import PacketIds
+from protocols.letter import STREAM_PASSED
 from protocols.types import SECOND, PacketId
 
 LIFETIME_MAX_S = LIFETIME_MAX_NS / SECOND
@@ -48,6 +50,9 @@ RETURN_S = 0.1
 It gives a reader that has just disconnected time to release its letter.
 """
 
+ID_NONCE_BITS = 48
+"""Random bits in a letter's id. A receiver would take a letter with a reused id for a duplicate."""
+
 _REFUSALS = {
     "letters-full": (
         "too many letters to this node or port are undelivered (`meshd letter ls` lists them); "
@@ -55,6 +60,11 @@ _REFUSALS = {
     ),
     "letter-too-large": f"a letter has at most {LETTER_BYTES_MAX} bytes; send more as a blob",
     "duplicate-id": "a letter with this id is already being sent",
+    "stream-unsafe": (
+        "this node was restored from a backup that is ahead of its clock, and the receiver's "
+        "release could discard the letter unnoticed; check this clock, upgrade the receiver, or "
+        "send the letter without a stream"
+    ),
 }
 """The error message for each code with which the node can refuse a newly posted letter."""
 
@@ -71,7 +81,7 @@ class LettersApi:
         self._names = context.names
         self._context = context
         self._letters = context.node.letters
-        self._ids = PacketIds(context.me, "p")
+        self._ids = PacketIds(context.me, "p", secrets.randbits(ID_NONCE_BITS))
         self._claimed: set[int] = set()
         """Mailbox numbers of the letters that a reader has claimed and not yet released."""
         self._waiting: dict[trio.CancelScope, str] = {}
@@ -141,6 +151,8 @@ class LettersApi:
                 "or before this daemon restarted"
             )
             raise NotFound("unknown-letter", message)
+        if state == STREAM_PASSED:  # Clients of every release know only this state of failure.
+            return SentLetter(letter, "expired", STREAM_PASSED, "")
         state = "delivered" if state == "ok" else state
         refused = self._letters.outbox.refusals.get(letter, "")
         return SentLetter(letter, cast("LetterState", state), refused, self._obstacle(letter))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import protocols
 from meshd.core import (
     Effect,
     Event,
+    LetterArrived,
     LetterPosted,
     LetterTaken,
     PayloadArrived,
@@ -27,15 +30,20 @@ from protocols.types import Instant, NodeId
 
 
 class Letters:
-    """State machine for durable messages, combining this node's outbox and its mailbox."""
+    """State machine for durable messages, combining this node's outbox and its mailbox.
 
-    def __init__(self, me: NodeId, router: Router) -> None:
-        self.outbox = LetterOutbox(me, router)
+    Args:
+        seed: The source of a new disk's epoch and of packet ids. It must differ at each start.
+    """
+
+    def __init__(self, me: NodeId, router: Router, seed: int = 0) -> None:
+        rng = Random(seed)
+        self.outbox = LetterOutbox(me, router, rng)
         self.mailbox = Mailbox(router.steady)
         self._clocks = router.clocks
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
-        self._receipts = ReceiptSender(me, router)
+        self._receipts = ReceiptSender(me, router, rng)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event and return its effects, with all `Persist` effects first.
@@ -67,7 +75,7 @@ class Letters:
                 return self.outbox.on_routes_changed(now) + self._receipts.on_routes_changed(now)
             case _:
                 assert isinstance(event, TimerFired)
-                return self.outbox.wake(now) + self.mailbox.wake(now)
+                return self.outbox.wake(now) + self._with_receipts(self.mailbox.wake(now), now)
 
     def next_deadline(self) -> Instant | None:
         times = (self.outbox.next_deadline(), self.mailbox.next_deadline())
@@ -86,6 +94,17 @@ class Letters:
         if not code:
             ahead_ns = self._clocks.ahead_ns(arrived.source)
             code, effects = self.mailbox.receive(arrived.source, message, now, ahead_ns)
-        if not code:
-            return effects
+        is_new = code == "ok" and any(isinstance(effect, LetterArrived) for effect in effects)
+        if is_new or not code:
+            return self._with_receipts(effects, now)
         return [*effects, self._receipts.send(arrived.source, message.id, code, now)]
+
+    def _with_receipts(self, effects: list[Effect], now: Instant) -> list[Effect]:
+        """Return the mailbox's effects, and a receipt for each letter that they make readable."""
+        receipts: list[Effect] = []
+        for effect in effects:
+            if isinstance(effect, LetterArrived):
+                stored = self.mailbox.find(effect.number)
+                assert stored is not None
+                receipts.append(self._receipts.send(stored.source, stored.letter.id, "ok", now))
+        return effects + receipts

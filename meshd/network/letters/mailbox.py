@@ -13,8 +13,8 @@ from meshd.core import Effect, LetterArrived, Persist
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import SteadyClock
-from protocols.bounds import NANOSECONDS_MAX
-from protocols.letter import Letter
+from protocols.bounds import NANOSECONDS_MAX, Count
+from protocols.letter import STREAM_PASSED, DiskEpoch, Letter
 from protocols.types import HOUR, Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
@@ -25,6 +25,9 @@ LIFETIME_MAX_NS = 7 * 24 * HOUR
 
 STREAMS_MAX = 1_024
 """Maximum number of streams whose position is tracked. The least recently active is evicted."""
+
+EPOCHS_MAX = 4
+"""Maximum number of a sender's epochs for which one stream's position is tracked."""
 
 MAIL_ROW = "mail/"
 """Key prefix of the stored rows that hold unread letters, by mailbox number."""
@@ -37,6 +40,9 @@ TAKEN_ROW = "mail-taken/"
 
 STREAM_ROW = "mail-stream/"
 """Key prefix of the stored rows that hold the last released position of each stream."""
+
+EPOCHS_ROW = "mail-epochs/"
+"""Key prefix of the stored rows that hold each stream's position in each of its recent epochs."""
 
 LetterKey = tuple[NodeId, PacketId]
 """The identity of a received letter: its sender and its id."""
@@ -54,6 +60,7 @@ class StoredLetter(msgspec.Struct, frozen=True, array_like=True):
 
 
 _rows = msgspec.msgpack.Decoder(StoredLetter)
+epochs_rows = msgspec.msgpack.Decoder(dict[DiskEpoch, Count])
 
 
 class MailboxUsage(NamedTuple):
@@ -71,6 +78,10 @@ class Mailbox:
 
     Each letter gets a mailbox number when it becomes readable, and the numbers give the reading
     order. A letter that arrives ahead of earlier ones in its stream is held back without a number.
+
+    A stream has a position for each epoch, that is, for each disk that its sender has had. Releases
+    up to 0.5.0 drop the epoch of a letter that they send or store. Such a letter is taken to be
+    from the same disk as its neighbours, which keeps the order across an upgrade or a rollback.
     """
 
     def __init__(self, steady: SteadyClock | None = None) -> None:
@@ -79,7 +90,9 @@ class Mailbox:
         self._numbers: dict[LetterKey, int] = {}
         self._early: dict[Stream, dict[int, StoredLetter]] = {}
         self._last_read: OrderedDict[Stream, int] = OrderedDict()
-        """The highest sequence number in each stream that has been released to readers."""
+        """The sequence number of the letter that each stream has released last, in any epoch."""
+        self._epochs: dict[Stream, dict[int, int]] = {}
+        """The last released number of each stream by epoch, least recently active epoch first."""
         self._taken: dict[LetterKey, Instant] = {}
         self._expiries: list[tuple[Instant, LetterKey]] = []
         self._quotas = LetterQuotas()
@@ -138,6 +151,10 @@ class Mailbox:
             elif key.startswith(STREAM_ROW):
                 source, _, stream = key[len(STREAM_ROW) :].partition("/")
                 self._last_read[NodeId(source), stream] = int(value)
+            elif key.startswith(EPOCHS_ROW):
+                source, _, stream = key[len(EPOCHS_ROW) :].partition("/")
+                self._epochs[NodeId(source), stream] = epochs_rows.decode(value)
+                self._last_read.setdefault((NodeId(source), stream), 0)
         self._last_number = max(self._unread, default=0)
 
     def receive(
@@ -149,10 +166,10 @@ class Mailbox:
             ahead_ns: Time by which this node's clock is ahead of the sender's.
 
         Returns:
-            The receipt code and the effects. The code is "ok" for a stored letter or a duplicate, a
-                quota's error code for a refused letter, and "" for an expired one, which gets no
-                receipt. The caller must emit the receipt after the effects, so that it is sent only
-                once the letter is on disk.
+            The receipt code and the effects. The code is "ok" for a letter that has become
+                readable, now or earlier, and an error code for a refused one. It is "" for a letter
+                that has expired or is held back, which gets no receipt. The caller must emit the
+                receipt after the effects, so that it is sent only once the letter is on disk.
         """
         if letter.expires_at + ahead_ns <= now:
             return "", []
@@ -164,17 +181,20 @@ class Mailbox:
         if known is not None:
             return "ok", [known]
         stream = (source, letter.stream)
-        if letter.stream and letter.number <= self._last_read.get(stream, 0):
-            return "ok", [_no_row(stored)]  # the stream is already past this letter
+        held = self._early.get(stream, {}).get(letter.number)
+        if held is not None and held.letter.id == letter.id:
+            effects = [self._drop_early(held), *self._place(_merged(held, stored), now)]
+            return "ok" if self.knows(source, letter.id) else "", effects
+        if letter.stream and letter.number <= self._position(stream, letter.epoch):
+            return STREAM_PASSED, []
         if code := self._quotas.refusal(source, letter.port, len(letter.body)):
             if letter.port in self._by_port:
                 self.refusing[letter.port] = None
             return code, []
         if not letter.stream:
             return "ok", self._admit(stored)
-        self._keep_early(stored)
-        early = Persist(_early_key(stored), msgspec.msgpack.encode(stored))
-        return "ok", [early, *self._admit_next(stream, now)]
+        effects = self._place(stored, now)
+        return "ok" if self.knows(source, letter.id) else "", effects
 
     def take(self, number: int) -> list[Effect]:
         """Delete a letter that an application has read, leaving a tombstone to reject duplicates.
@@ -211,6 +231,37 @@ class Mailbox:
 
     # --- streams ----------------------------------------------------------------------------------
 
+    def _position(self, stream: Stream, epoch: int) -> int:
+        """Return the last released number that is comparable with the numbers of an epoch."""
+        if not epoch:
+            return self._last_read.get(stream, 0)
+        return self._epochs.get(stream, {}).get(epoch, 0)
+
+    def _place(self, stored: StoredLetter, now: Instant) -> list[Effect]:
+        """Release a letter of a stream together with those that it frees, or else hold it back."""
+        letter = stored.letter
+        stream = (stored.source, letter.stream)
+        early = self._early.get(stream, {})
+        effects: list[Effect] = []
+        if letter.after <= self._position(stream, letter.epoch):
+            # The sender has no missing letter left to send, so earlier ones would wait in vain.
+            for number, held in sorted(early.items()):
+                if number < letter.number and _may_be_one_disk(held.letter.epoch, letter.epoch):
+                    effects += [self._drop_early(held), *self._release(held)]
+            effects += self._release(stored)
+        elif letter.number not in early:  # If another disk's letter has the row, a retry follows.
+            self._keep_early(stored)
+            effects.append(Persist(_early_key(stored), msgspec.msgpack.encode(stored)))
+        return effects + self._admit_next(stream, now)
+
+    def _drop_early(self, stored: StoredLetter) -> Effect:
+        stream = (stored.source, stored.letter.stream)
+        del self._early[stream][stored.letter.number]
+        if not self._early[stream]:
+            del self._early[stream]
+        self._quotas.remove(stored.source, stored.letter)
+        return Persist(_early_key(stored), None)
+
     def _keep_early(self, stored: StoredLetter) -> None:
         stream = (stored.source, stored.letter.stream)
         self._early.setdefault(stream, {})[stored.letter.number] = stored
@@ -220,31 +271,42 @@ class Mailbox:
         """Release, in order, the held-back letters of a stream that no longer wait for a
         predecessor.
         """
-        early = self._early[stream]
         effects = list[Effect]()
-        for number in sorted(early):
-            letter = early[number].letter
-            is_early = letter.after > self._last_read.get(stream, 0)
-            if is_early and self._gap_ends_at(early[number]) > now:
-                break
-            stored = early.pop(number)
-            self._quotas.remove(stored.source, letter)
-            effects += [Persist(_early_key(stored), None), *self._admit(stored)]
-            effects += self._advance(stream, number)
-        if not early:
-            del self._early[stream]
+        waiting: set[int] = set()
+        for _, stored in sorted(self._early.get(stream, {}).items()):
+            epoch = stored.letter.epoch
+            if epoch in waiting or any(_may_be_one_disk(epoch, other) for other in waiting):
+                continue
+            is_early = stored.letter.after > self._position(stream, epoch)
+            if is_early and self._gap_ends_at(stored) > now:
+                waiting.add(epoch)
+            else:
+                effects += [self._drop_early(stored), *self._release(stored)]
         return effects
 
     def _gap_ends_at(self, stored: StoredLetter) -> Instant:
         """Return when the letters before a held-back one have surely expired."""
         return self._steady.surely_at(stored.letter.gap_until, stored.arrived_at)
 
-    def _advance(self, stream: Stream, number: int) -> list[Effect]:
-        self._last_read[stream] = number
+    def _release(self, stored: StoredLetter) -> list[Effect]:
+        """Make a letter of a stream readable, and move the stream's position to it."""
+        letter = stored.letter
+        stream = (stored.source, letter.stream)
+        effects = self._admit(stored)
+        self._last_read[stream] = letter.number
         self._last_read.move_to_end(stream)
-        effects: list[Effect] = [Persist(_stream_key(stream), str(number).encode())]
-        if len(self._last_read) > STREAMS_MAX:
-            effects.append(Persist(_stream_key(self._last_read.popitem(last=False)[0]), None))
+        effects.append(Persist(_stream_key(STREAM_ROW, stream), str(letter.number).encode()))
+        if letter.epoch:
+            epochs = self._epochs.setdefault(stream, {})
+            epochs.pop(letter.epoch, None)
+            epochs[letter.epoch] = letter.number
+            if len(epochs) > EPOCHS_MAX:
+                del epochs[next(iter(epochs))]
+            effects.append(Persist(_stream_key(EPOCHS_ROW, stream), msgspec.msgpack.encode(epochs)))
+        while len(self._last_read) > STREAMS_MAX:
+            oldest, _ = self._last_read.popitem(last=False)
+            self._epochs.pop(oldest, None)
+            effects += [Persist(_stream_key(row, oldest), None) for row in (STREAM_ROW, EPOCHS_ROW)]
         return effects
 
     # --- one letter -------------------------------------------------------------------------------
@@ -262,7 +324,7 @@ class Mailbox:
         self._quotas.add(stored.source, stored.letter)
 
     def _known_row(self, stored: StoredLetter) -> Persist | None:
-        """Return a rewrite of the existing row if a letter is a duplicate, or None if it is new.
+        """Return a rewrite of the existing row if a letter has been readable, or else None.
 
         The rewrite makes the duplicate's receipt wait until the original is on disk.
         """
@@ -272,9 +334,6 @@ class Mailbox:
             return Persist(_mail_key(number), msgspec.msgpack.encode(self._unread[number]))
         if key in self._taken:
             return Persist(_taken_key(key), str(self._taken[key]).encode())
-        early = self._early.get((stored.source, stored.letter.stream), {})
-        if stored.letter.number in early:
-            return Persist(_early_key(stored), msgspec.msgpack.encode(early[stored.letter.number]))
         return None
 
     def _remember(self, key: LetterKey, until: Instant) -> None:
@@ -298,9 +357,18 @@ class Mailbox:
         return [Persist(_taken_key(key), None)]
 
 
-def _no_row(stored: StoredLetter) -> Persist:
-    """Return a write barrier: a no-op deletion that makes later effects wait for earlier writes."""
-    return Persist(_early_key(stored), None)
+def _may_be_one_disk(epoch: int, other: int) -> bool:
+    return epoch == other or not epoch or not other
+
+
+def _merged(held: StoredLetter, copy: StoredLetter) -> StoredLetter:
+    """Return the newer of two copies of a held-back letter, which waits for fewer predecessors.
+
+    A letter that has lost its epoch stays without one, as its predecessor may have lost it too.
+    """
+    newer = copy if copy.letter.after <= held.letter.after else held
+    letter = msgspec.structs.replace(newer.letter, epoch=min(held.letter.epoch, copy.letter.epoch))
+    return msgspec.structs.replace(newer, letter=letter)
 
 
 def _mail_key(number: int) -> str:
@@ -311,8 +379,8 @@ def _early_key(stored: StoredLetter) -> str:
     return f"{EARLY_ROW}{stored.source}/{stored.letter.stream}/{stored.letter.number}"
 
 
-def _stream_key(stream: Stream) -> str:
-    return f"{STREAM_ROW}{stream[0]}/{stream[1]}"
+def _stream_key(prefix: str, stream: Stream) -> str:
+    return f"{prefix}{stream[0]}/{stream[1]}"
 
 
 def _taken_key(key: LetterKey) -> str:

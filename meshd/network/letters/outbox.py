@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from random import Random
 
 import msgspec
 
@@ -20,6 +21,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
 )
+from meshd.network.letters.numbering import NUMBERING_ROWS, StreamNumbering
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
@@ -27,9 +29,10 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
+from protocols.features import V6
 from protocols.forward import PacketIds
-from protocols.letter import Letter, Receipt
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
+from protocols.letter import STREAM_PASSED, Letter, Receipt
+from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
 """Packet port that carries letters and their receipts."""
@@ -63,21 +66,8 @@ LETTER_OVERHEAD_BYTES = PACKET_OVERHEAD_BYTES + 120
 LETTER_ROW = "letter/"
 """Key prefix of the stored rows that hold outgoing letters until they are delivered or expire."""
 
-COUNT_ROW = "letter-count"
-"""Key of the stored row that holds the highest reserved sequence number for stream letters."""
-
-COUNT_BLOCK = 100
-"""Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
-
-COUNT_TICK_NS = 4 * MILLISECOND
-"""Period of the clock from which sequence numbers start, like TCP's initial sequence numbers.
-
-A receiver discards a letter whose number is not above the last one of its stream. A sender that has
-lost its disk must therefore not start again from 1, or from the count in a backup.
-"""
-
-COUNT_START_MAX = (1 << 40) - (1 << 34)
-"""Highest number that the clock may give. The protocol allows numbers up to 2^40."""
+PACKET_NONCE_BITS = 24
+"""Random bits in the ids of packets on `LETTER_PORT`. A collision costs one retransmission."""
 
 
 class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
@@ -119,18 +109,14 @@ class LetterInTransit:
 
 
 class LetterOutbox:
-    """Stores outgoing letters and retransmits each until it is acknowledged or expires.
+    """Stores outgoing letters and retransmits each until it is acknowledged or expires."""
 
-    A single counter provides the sequence numbers of all streams, so the numbers within one stream
-    increase but may have gaps.
-    """
-
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
         self._me = me
         self._router = router
         self._pace = router.pace
         self._rates = RouteRates(me, router)
-        self._ids = PacketIds(me, "l")
+        self._ids = PacketIds(me, "l", rng.getrandbits(PACKET_NONCE_BITS))
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas()
         self.refusals: dict[PacketId, str] = {}
@@ -138,7 +124,7 @@ class LetterOutbox:
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
         self._letter_of_packet: dict[PacketId, PacketId] = {}
         """Map from the id of each packet in flight to the id of the letter that it carries."""
-        self._count = self._reserved = 0
+        self._numbering = StreamNumbering(router.steady, rng)
 
     @property
     def count(self) -> int:
@@ -173,54 +159,62 @@ class LetterOutbox:
         return min((sending.wake_at for sending in self._sending.values()), default=None)
 
     def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
+        numbering: dict[str, bytes] = {}
         for key, value in rows:
             if key.startswith(LETTER_ROW):
                 posted = _rows.decode(value)
                 self._sending[posted.letter.id] = LetterInTransit(posted, None, now)
                 self._quotas.add(posted.destination, posted.letter)
-            elif key == COUNT_ROW:
-                self._count = int(value)
-        self._reserved = self._count = max(self._count, min(now // COUNT_TICK_NS, COUNT_START_MAX))
+            elif key in NUMBERING_ROWS:
+                numbering[key] = value
+        self._numbering.restore(numbering, now)
 
     def post(self, event: LetterPosted, now: Instant) -> list[Effect]:
         """Persist a new outgoing letter and start sending it.
 
         A letter that cannot be accepted fails immediately with a `LetterSettled` whose code is
-        "letter-too-large", "duplicate-id" or "letters-full".
+        "letter-too-large", "duplicate-id", "stream-unsafe" or "letters-full".
         """
-        refusal = self._rejection(event)
+        refusal = self._rejection(event, now)
         if refusal:
             return [LetterSettled(event.letter, event.destination, refusal)]
         letter = Letter(event.letter, event.port, event.body, now + event.lifetime_ns, event.stream)
         rows: list[Effect] = []
         if event.stream:
-            self._count += 1
-            letter = msgspec.structs.replace(letter, number=self._count)
-            if self._count > self._reserved:
-                self._reserved += COUNT_BLOCK
-                rows.append(Persist(COUNT_ROW, str(self._reserved).encode()))
+            numbering = self._numbering
+            rows += numbering.advance(now)
+            letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
         posted = PostedLetter(event.destination, letter, self._router.steady.ahead_ns)
         rows.append(Persist(LETTER_ROW + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
         self._quotas.add(event.destination, letter)
         return [*rows, LetterKept(letter.id), *self._send(self._sending[letter.id], now)]
 
-    def _rejection(self, event: LetterPosted) -> str:
+    def _rejection(self, event: LetterPosted, now: Instant) -> str:
         if len(event.body) > LETTER_BYTES_MAX:
             return "letter-too-large"
         if event.letter in self._sending:
             return "duplicate-id"
+        if event.stream and self._numbering.may_repeat(now):
+            member = self._router.directory.members.get(event.destination)
+            if member is not None and V6 not in member.presence.features:
+                return "stream-unsafe"
         full = self._quotas.refusal(event.destination, event.port, len(event.body))
         return "letters-full" if full else ""
 
     def on_receipt(self, source: NodeId, receipt: Receipt, now: Instant) -> list[Effect]:
-        """Mark a letter as delivered if its receipt says "ok", and otherwise schedule a retry."""
+        """Settle a letter that was delivered or never can be, and otherwise schedule a retry."""
         sending = self._sending.get(receipt.letter)
         if sending is None or sending.posted.destination != source:
             return []
         if receipt.code == "ok":
             self._extend_waits_behind(sending, now)
             return self._settle(sending, "ok")
+        if receipt.code == STREAM_PASSED:
+            # A first copy is neither late nor a duplicate, so this disk must have been rolled back.
+            is_first = sending.tries == 1
+            rows = self._numbering.retire(sending.posted.letter.epoch) if is_first else []
+            return rows + self._settle(sending, STREAM_PASSED)
         effects = self._retry_later(sending, now)
         if self.refusals.get(receipt.letter) != receipt.code:
             self.refusals[receipt.letter] = receipt.code

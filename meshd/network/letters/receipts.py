@@ -7,11 +7,12 @@ the sender would learn of the delivery only after retransmitting the whole lette
 from __future__ import annotations
 
 from collections import OrderedDict
+from random import Random
 from typing import NamedTuple
 
 import protocols
 from meshd.core import Effect, PayloadLost, PayloadOffered
-from meshd.network.letters.outbox import LETTER_PORT
+from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS
 from meshd.routing.router import Router
 from meshd.routing.tolerances import TRANSFER
 from protocols.forward import PacketIds
@@ -41,10 +42,10 @@ class _Delivery(NamedTuple):
 class ReceiptSender:
     """Sends receipts, and keeps those of stored letters that found no route until one appears."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
         self._me = me
         self._router = router
-        self._ids = PacketIds(me, "r")
+        self._ids = PacketIds(me, "r", rng.getrandbits(PACKET_NONCE_BITS))
         self._sent: OrderedDict[PacketId, _Delivery] = OrderedDict()
         """The delivery that each recent packet confirms."""
         self._waiting: OrderedDict[_Delivery, None] = OrderedDict()

@@ -32,6 +32,7 @@ from meshd.network.letters import mailbox as mailboxes
 from meshd.network.letters import outbox as outbox_module
 from meshd.network.letters import quotas, receipts
 from meshd.network.letters.letters import Letters
+from meshd.network.letters.numbering import COUNT_ROW
 from meshd.network.letters.outbox import LETTER_PORT, REVIEW_NS
 from meshd.network.letters.receipts import RECEIPT_LIFETIME_NS
 from meshd.routing.plan_router import PlanRouter
@@ -357,7 +358,7 @@ def test_letters_that_become_readable_together_follow_one_commit() -> None:
     b.get(third, A)
     arrived = PayloadArrived(first.packet, A, first.port, first.payload, T0, (), ())
     kinds = [type(effect) is Persist for effect in b.machine.handle(arrived, T0)]
-    assert kinds == sorted(kinds, reverse=True) and kinds.count(False) == 4
+    assert kinds == sorted(kinds, reverse=True) and kinds.count(False) == 6
 
 
 def test_an_expired_letter_holds_up_its_stream_no_longer() -> None:
@@ -383,7 +384,7 @@ def test_a_stream_goes_on_after_its_sender_has_lost_its_disk(has_backup: bool) -
     a = LetterNode(A)
     b = LetterNode(B)
     b.get(a.post("x", stream="s")[0], A)
-    backup = {outbox_module.COUNT_ROW: a.rows[outbox_module.COUNT_ROW]} if has_backup else {}
+    backup = {COUNT_ROW: a.rows[COUNT_ROW]} if has_backup else {}
     for seconds, name in ((5, "y"), (10, "z")):
         a.rows = dict(backup)
         a.restart(T0 + seconds * SECOND)

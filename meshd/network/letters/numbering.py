@@ -1,0 +1,101 @@
+"""The epoch and the sequence numbers that a sender gives to the letters of its streams.
+
+The epoch is a random identity of the sender's disk, like the producer id in Kafka. Numbers are
+comparable only within one epoch, so a sender that has lost its disk starts its streams anew.
+
+Releases up to 0.5.0 ignore the epoch. They acknowledge and discard a letter whose number is not
+above the last one of its stream, so numbers also start from the clock, as TCP's do.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from meshd.core import Effect, Persist
+from meshd.routing.steady_clock import SteadyClock
+from protocols.letter import DISK_EPOCH_LIMIT
+from protocols.types import MILLISECOND, Instant
+
+EPOCH_ROW = "letter-epoch"
+"""Key of the stored row that holds this disk's epoch, from its first letter in a stream on."""
+
+COUNT_ROW = "letter-count"
+"""Key of the stored row that holds the highest reserved sequence number for stream letters."""
+
+RESTORED_COUNT_ROW = "letter-count-restored"
+"""Key of the stored row that holds the count of a restored backup, until the clock exceeds it."""
+
+NUMBERING_ROWS = (EPOCH_ROW, COUNT_ROW, RESTORED_COUNT_ROW)
+"""The keys of all rows that `StreamNumbering` stores."""
+
+COUNT_BLOCK = 100
+"""Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
+
+COUNT_TICK_NS = 4 * MILLISECOND
+"""Period of the clock from which sequence numbers start."""
+
+COUNT_START_MAX = (1 << 40) - (1 << 34)
+"""Highest number that the clock may give. The protocol allows numbers up to 2^40."""
+
+
+class StreamNumbering:
+    """One counter for all streams of a sender, so a stream's numbers increase but may have gaps.
+
+    Attributes:
+        epoch: The epoch of the latest letter, or 0 if the next letter begins a new one.
+        count: The number of the latest letter.
+    """
+
+    def __init__(self, steady: SteadyClock, rng: Random) -> None:
+        self._steady = steady
+        self._rng = rng
+        self.epoch = 0
+        self.count = 0
+        self._reserved = 0
+        self._restored_count = 0
+        self._ahead_ns = 0
+        """The steady clock's offset when the count was last raised to the clock."""
+
+    def restore(self, rows: dict[str, bytes], now: Instant) -> None:
+        """Continue from the stored `NUMBERING_ROWS`, or from the clock if that is further."""
+        self.epoch = int(rows.get(EPOCH_ROW, 0))
+        self.count = int(rows.get(COUNT_ROW, 0))
+        self._restored_count = int(rows.get(RESTORED_COUNT_ROW, 0))
+        self._catch_up(now)
+
+    def may_repeat(self, now: Instant) -> bool:
+        """Return whether the next number follows a backup's count, and so may have been used."""
+        return _clock_count(now) < self._restored_count
+
+    def advance(self, now: Instant) -> list[Effect]:
+        """Set `epoch` and `count` for a new letter, and return the rows to store with it."""
+        rows: list[Effect] = []
+        if not self.epoch:
+            self.epoch = self._rng.randrange(1, DISK_EPOCH_LIMIT)
+            rows.append(Persist(EPOCH_ROW, str(self.epoch).encode()))
+        if self._restored_count and not self.may_repeat(now):
+            self._restored_count = 0
+            self._catch_up(now)
+            rows.append(Persist(RESTORED_COUNT_ROW, None))
+        if self._steady.ahead_ns != self._ahead_ns and not self._steady.unconfirmed_ns:
+            self._catch_up(now)  # The node started with a wrong date, which has been corrected.
+        self.count += 1
+        if self.count > self._reserved:
+            self._reserved = self.count + COUNT_BLOCK - 1
+            rows.append(Persist(COUNT_ROW, str(self._reserved).encode()))
+        return rows
+
+    def retire(self, epoch: int) -> list[Effect]:
+        """Give no further letter an epoch in which a receiver has already seen higher numbers."""
+        if epoch != self.epoch:
+            return []
+        self.epoch = 0
+        return [Persist(EPOCH_ROW, None)]
+
+    def _catch_up(self, now: Instant) -> None:
+        self.count = max(self.count, _clock_count(now))
+        self._ahead_ns = self._steady.ahead_ns
+
+
+def _clock_count(now: Instant) -> int:
+    return min(now // COUNT_TICK_NS, COUNT_START_MAX)
