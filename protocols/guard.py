@@ -41,8 +41,11 @@ Members: TypeAlias = Annotated[tuple[Node_, ...], Meta(max_length=GUARDIANS_MAX)
 Incarnation: TypeAlias = Nanoseconds
 """A number that a guardian changes whenever it may have lost track of what it acknowledged.
 
-It is the time at which the guardian's process started, so a restored disk cannot bring it back.
+It is chosen at random when the process starts, so neither a disk nor a clock can bring it back.
 """
+
+NOBODY = 0
+"""The value of `AppendRows.admits` that is no guardian's incarnation."""
 
 Session: TypeAlias = Nanoseconds
 """A number that a node changes whenever its promises about quiescent groups become void."""
@@ -64,7 +67,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     A message that carries no rows and no new version is a heartbeat.
     """
 
-    optional_items = 2
+    optional_items = 3
 
     job: Job_
     term: Term
@@ -87,12 +90,17 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     """The members that are not known to hold the job and its files, or None if all do."""
     session: Session | None = None
     """The leader's session if it offers to let `NodeHeartbeat` stand for this group, else None."""
+    admits: Incarnation | None = None
+    """The incarnation of the receiver that may vote and count once it has this state, or `NOBODY`.
+
+    It is None if the sender runs release 0.5.0 or earlier.
+    """
 
 
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
-    optional_items = 3
+    optional_items = 4
 
     job: Job_
     term: Term
@@ -116,6 +124,8 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """The follower's session if it has stopped the group's election timer, else None."""
     traffic: tuple[Count, Count, Count] | None = None
     """The `Traffic` that brought the job's blobs to the follower, or None if it is unmeasured."""
+    applicant: Incarnation | None = None
+    """The incarnation that the leader must admit before this follower counts, or None."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):

@@ -11,8 +11,11 @@ group replicates the incarnations that it heard before the job existed, and a ca
 
 from __future__ import annotations
 
+from copy import copy
+from random import Random
+
 from protocols.guard import Incarnation, RequestVote
-from protocols.types import Instant, JobId
+from protocols.types import JobId
 
 EVICTIONS_MAX = 16_384
 """Maximum number of evicted jobs that one incarnation remembers. A new incarnation then begins."""
@@ -21,16 +24,28 @@ EVICTIONS_MAX = 16_384
 class GuardianMemory:
     """This node's incarnation, and the jobs whose records it has evicted during it."""
 
-    def __init__(self, started_at: Instant) -> None:
-        self.incarnation: Incarnation = started_at
-        self._evicted: set[JobId] = set()
+    def __init__(self, incarnation: Incarnation) -> None:
+        self.incarnation = incarnation
+        self._evicted: dict[JobId, Incarnation] = {}
+        self._last = incarnation
+
+    @classmethod
+    def from_random(cls, rng: Random) -> GuardianMemory:
+        """Begin a random incarnation, without advancing `rng`, whose seed differs at each start."""
+        return cls(1 + copy(rng).getrandbits(61))
+
+    def incarnation_for(self, job: JobId) -> Incarnation:
+        """Return the incarnation that a job's leader must admit. Each eviction changes it."""
+        return self._evicted.get(job, self.incarnation)
 
     def on_evicted(self, job: JobId) -> None:
         """Remember that a job's whole record, including this node's vote, has been deleted."""
         if len(self._evicted) >= EVICTIONS_MAX:
-            self.incarnation += 1
-            self._evicted = set()
-        self._evicted.add(job)
+            self._last += 1
+            self.incarnation = self._last
+            self._evicted = {}
+        self._last += 1
+        self._evicted[job] = self._last
 
     def proves_absence(self, request: RequestVote) -> bool:
         """Return whether any acknowledgement or vote of this node would still be in its record."""

@@ -123,6 +123,7 @@ class ReplicatedJob:
         state = raft.hard_state
         has_job = raft.has_blobs or raft.is_job_ended
         absent = {node for node in raft.absent if node != raft.me or not has_job}
+        absent |= {raft.me} if state.is_provisional else set()
         holders = (node for node in state.members if node not in absent)
         return tuple(sorted(holders, key=lambda node: (node != state.voice, node)))
 

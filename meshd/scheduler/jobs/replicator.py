@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 from itertools import islice
+from random import Random
 from typing import TypeAlias
 
 import msgspec
@@ -195,6 +196,7 @@ class JobReplicator:
         router: Router,
         loads: LoadTable,
         coordinated: Callable[[JobId], ActiveJob | None] = lambda job: None,
+        rng: Random | None = None,
     ) -> None:
         self._coordinated = coordinated
         self._me = me
@@ -222,7 +224,7 @@ class JobReplicator:
         self._events: list[ReplicationEvent] = []
         self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
         """The incarnation in each follower's latest reply, and until when it is presumed alive."""
-        self._memory = GuardianMemory(0)
+        self._memory = GuardianMemory.from_random(rng) if rng else GuardianMemory(0)
         self.departed = DepartedJobs()
         self.was_removed: Callable[[JobId, Instant | None], bool] = lambda job, deadline: False
 
@@ -375,7 +377,7 @@ class JobReplicator:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
-        self._memory = GuardianMemory(now)
+        self._memory = self._memory if self._memory.incarnation else GuardianMemory(now + 1)
         self.departed.restore(rows)
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:
@@ -595,7 +597,9 @@ class JobReplicator:
     def _add(self, name: JobId) -> ReplicatedJob:
         raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
         replica = ReplicatedJob(raft, self._local_deadline)
-        replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
+        raft.admission.incarnation = self._memory.incarnation_for(name)
+        raft.admission.founders = lambda: founders_of(raft.rows)
+        raft.admission.lists_absent = lambda leader: not self.runs_earlier_release(leader)
         replica.raft.is_retiring = self._router.outages.is_retiring
         replica.raft.gaps = self._routes.new_gap_waits()
         self._table.add(name, replica)
@@ -683,7 +687,7 @@ class JobReplicator:
             return
         raft = replica.raft
         is_complete = len(raft.hard_state.members) >= replica.membership.wanted
-        is_ready = is_complete and raft.is_membership_committed
+        is_ready = is_complete and raft.is_membership_committed and not raft.hard_state.absent
         is_ready = is_ready and (not replica.is_seeded or raft.do_all_have_blobs)
         if is_ready or raft.is_job_ended or now >= replica.accept_by:
             replica.accept_by = None

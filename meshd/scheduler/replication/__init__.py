@@ -1,7 +1,8 @@
 """Raft consensus for a single record, which several nodes replicate so that it survives failures.
 
 Start with `raft`, whose `RaftNode` is one member of a Raft group. `state` defines what a member
-persists and what its methods return, `leader` tracks the progress of each follower, and
-`reconfiguration` replaces failed members. The rows of the record are opaque here:
-`meshd.scheduler.jobs` defines their meaning and runs one Raft group for each job.
+persists and what its methods return, `leader` tracks the progress of each follower,
+`admission` decides when a node without a record may vote, and `reconfiguration` replaces failed
+members. The rows of the record are opaque here: `meshd.scheduler.jobs` defines their meaning and
+runs one Raft group for each job.
 """

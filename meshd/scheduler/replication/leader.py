@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from meshd.base.waits import Pace
 from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
-from protocols.guard import AppendReply, AppendRows, Version
+from protocols.guard import NOBODY, AppendReply, AppendRows, Incarnation, Version
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 LEADER_HEARTBEAT_NS = 2 * SECOND
@@ -64,8 +64,18 @@ class FollowerProgress:
     """The newest version that the follower knows to be committed."""
     has_blobs: bool = False
     """Whether the follower has reported that it stores all of the job's files."""
-    readmit_at: Version = 0
-    """The version that must commit before a member that has lost its record gets it again, or 0."""
+    is_provisional: bool = False
+    """Whether the follower's latest reply asked for admission, so that it counts in no quorum."""
+    applicant: Incarnation | None = None
+    """The incarnation of the follower that last asked for admission, or None."""
+    admit_at: Version = 0
+    """The version that must commit before the follower is admitted, or 0 if it awaits none."""
+    is_quote_sent: bool = False
+    """Whether an append that admits `applicant` has been sent."""
+
+    def holds(self, version: StateVersion) -> bool:
+        """Return whether the follower is admitted, and has acknowledged exactly this version."""
+        return self.matched == version and not self.is_provisional
 
 
 @dataclass(slots=True)
@@ -131,8 +141,8 @@ class LeaderState:
         progress.next_send_at = now + progress.timeout_ns
 
     def holders(self, version: StateVersion) -> set[NodeId]:
-        """Return the followers that have acknowledged exactly this version."""
-        return {node for node, progress in self.followers.items() if progress.matched == version}
+        """Return the admitted followers that have acknowledged exactly this version."""
+        return {node for node, progress in self.followers.items() if progress.holds(version)}
 
     def uninformed(self, state: HardState) -> dict[NodeId, FollowerProgress]:
         """Return the followers that lack `state`, or do not know that it is committed."""
@@ -194,6 +204,7 @@ def split_append(
             ends_at=state.ends_at,
             rows=part,
             absent=state.absent,
+            admits=NOBODY,
         )
         for number, part in enumerate(parts)
     ]

@@ -336,7 +336,7 @@ def _is_up_to_date(raft: RaftNode, node: NodeId) -> bool:
     state = raft.hard_state
     if progress is None or END_KEY in raft.rows or node not in state.members or state.before:
         return False
-    return raft.is_committed and progress.matched == state.held and progress.has_blobs
+    return raft.is_committed and progress.holds(state.held) and progress.has_blobs
 
 
 def _can_wait_for(raft: RaftNode, leader: NodeId) -> bool:

@@ -12,8 +12,7 @@ quorum (a majority of the members) has it on disk.
   has all of the job's rows and blobs.
 - A gap that the contact plan predicts causes no election and no retransmission (`gap_waits`).
 - A member needs no rows to vote, but it must know the newest state that it ever acknowledged.
-- A member that has lost its record acknowledges nothing until the others have committed a newer
-  state without it. It may have forgotten a later term, and would revive a deposed leader.
+- A node without a record neither votes nor counts until a leader has admitted it (`admission`).
 
 The code is sans-I/O. Methods take the current time and return a `RaftOutput`, whose rows the caller
 must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
@@ -22,12 +21,12 @@ must persist before it sends the messages. `reconfiguration` decides which nodes
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping
-from dataclasses import dataclass, field
 
 import msgspec
 from msgspec.structs import replace
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
 from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapWaits
 from meshd.scheduler.replication.leader import (
     LEADER_HEARTBEAT_NS,
@@ -38,6 +37,7 @@ from meshd.scheduler.replication.leader import (
 from meshd.scheduler.replication.state import (
     END_KEY,
     NO_STATE,
+    Candidacy,
     HardState,
     PartialState,
     RaftOutput,
@@ -87,17 +87,6 @@ rejected, by key.
 """
 
 
-@dataclass(slots=True)
-class Candidacy:
-    """One round of a Raft election, as the candidate sees it: the PreVote or the real vote."""
-
-    term: int
-    is_pre_vote: bool = True
-    """Whether this is the PreVote round, in which no node changes its term or its vote."""
-    votes: set[NodeId] = field(default_factory=set)
-    """The other nodes that have granted their vote in this round."""
-
-
 class RaftNode:
     """One voting member or learner of the Raft group that replicates a job's record.
 
@@ -124,8 +113,9 @@ class RaftNode:
         self.rows: dict[str, bytes] = {}
         self.has_blobs = False
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
-        self.readmits: Callable[[NodeId], bool] = lambda leader: True
-        """Returns whether a leader readmits members that lost their record, unlike 0.3.0."""
+        self.admission = GuardianAdmission(me)
+        self._is_stored_as_forming = False
+        """Whether a restart would make this node believe that its group is still forming."""
         self.is_retiring: Callable[[NodeId, Instant], bool] = lambda node, now: False
         """Returns whether a node is about to leave for good, and so must give up its role."""
         self.gaps = GapWaits()
@@ -195,7 +185,7 @@ class RaftNode:
     @property
     def absent(self) -> set[NodeId]:
         """The members that are not known to hold the job, or are known to have lost it."""
-        lost = (node for node, progress in self.followers.items() if progress.readmit_at)
+        lost = (node for node, progress in self.followers.items() if progress.admit_at)
         return {*(self.hard_state.absent or ()), *lost}
 
     @property
@@ -218,14 +208,17 @@ class RaftNode:
         return {key: self.rows[key] for key in fresh}
 
     def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Return the learners that are responsive and have all of the job's rows and blobs."""
+        """Return the responsive learners that are admitted and have the job's rows and blobs.
+
+        A sole member does not wait for the admission, which travels with the promotion.
+        """
         if not self._learners or not any(
             progress.has_blobs for progress in self.followers.values()
         ):
             return ()  # Skip the more expensive check of which learners are responsive.
-        return tuple(
-            node for node in self._responsive_learners(now) if self.followers[node].has_blobs
-        )
+        is_alone = self.hard_state.voters == (self.me,)
+        ready = (node for node in self._responsive_learners(now) if self.followers[node].has_blobs)
+        return tuple(node for node in ready if is_alone or not self.followers[node].is_provisional)
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
         """Return the responsive learners that have caught up or are within `catch_up_ns`."""
@@ -296,6 +289,7 @@ class RaftNode:
         persisted each of its states before sending it.
         """
         self.hard_state = hard_state
+        self._is_stored_as_forming = is_forming(hard_state)
         self.rows = rows
         self.election_at = now + self.election_timeout_ns(now)
         if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
@@ -306,7 +300,8 @@ class RaftNode:
     def vouch(self, ends_at: Instant) -> None:
         """Let a member without any record vote. The caller has proved that it never had one."""
         if self.hard_state.acknowledged is None:
-            self.hard_state = replace(self.hard_state, dropped=NO_STATE, ends_at=ends_at)
+            state = self.hard_state
+            self.hard_state = replace(state, dropped=NO_STATE, ends_at=ends_at, is_provisional=None)
 
     def propose(self, rows: dict[str, bytes], now: Instant) -> RaftOutput:
         """Propose rows for commitment. Only the leader may call this.
@@ -387,6 +382,8 @@ class RaftNode:
             self._follow(None, self.hard_state.term, now)
             self._persist(output)
         elif self._leader is not None:
+            if self._is_stored_as_forming and not is_forming(self.hard_state):
+                self._persist(output)
             self._send_due(output, now)
         elif (excused_until := self._leader_excused_until(now)) > now:
             self.election_at = min(excused_until, now + RECHECK_NS)
@@ -431,34 +428,13 @@ class RaftNode:
             self._dismiss(output, self._removed)
             self._removed = ()
             changes = self._pending or self._next_members or self.hard_state.before
-            if END_KEY in self.rows or not (changes or self._awaits_newer_state()):
+            is_awaited = self.admission.needs_newer_state(self.followers, self.hard_state)
+            if END_KEY in self.rows or not (changes or is_awaited):
                 return
             self._change_members()
-            self._write(output, now)
-
-    def _awaits_newer_state(self) -> bool:
-        version = self.hard_state.held.version
-        return any(progress.readmit_at > version for progress in self.followers.values())
-
-    def _track_holder(self, source: NodeId, reply: AppendReply) -> None:
-        """Note whether a follower holds the job, has yet to receive it, or has lost it."""
-        state = self.hard_state
-        progress = self.followers[source]
-        if reply.held_version:
-            progress.readmit_at = 0
-            if reply.whole or END_KEY in self.rows:
-                self.hard_state = state.with_absent(source, False)
-        elif source in state.members and source not in (state.absent or ()):
-            progress.readmit_at = progress.readmit_at or state.held.version + 1
-
-    def _readmit(self, now: Instant) -> None:
-        """List as absent the members without a record that a commit has proved safe to refill."""
-        for node, progress in self.followers.items():
-            is_safe = progress.readmit_at <= self.hard_state.settled or self.is_job_ended
-            if progress.readmit_at and is_safe:
-                progress.readmit_at = 0
-                progress.next_send_at = now
-                self.hard_state = self.hard_state.with_absent(node, True)
+            rows = self._pending
+            self._pending = {}
+            self._write(rows, output, now)
 
     def _change_members(self) -> None:
         """Take the next step of joint consensus: first old and new members, then only the new.
@@ -477,13 +453,14 @@ class RaftNode:
             self._learners = tuple(n for n in self._learners if n not in self._next_members)
             before = () if state.members == (self.me,) else state.members
             self.hard_state = replace(state, before=before, members=self._next_members)
+            for node, progress in self.followers.items():
+                if progress.is_provisional:
+                    self.hard_state = self.hard_state.with_absent(node, True)
             self._next_members = ()
 
-    def _write(self, output: RaftOutput, now: Instant) -> None:
-        """Create the next state from the pending rows, persist it and send it to the followers."""
+    def _write(self, rows: dict[str, bytes], output: RaftOutput, now: Instant) -> None:
+        """Create the next state by adding `rows`, persist it and send it to the followers."""
         assert self._leader is not None
-        rows = self._pending
-        self._pending = {}
         version = self.hard_state.held.version + 1
         self.hard_state = replace(self.hard_state, held=StateVersion(self.hard_state.term, version))
         self.rows |= rows
@@ -512,7 +489,8 @@ class RaftNode:
                 continue
             if self.gaps.try_send(node, now):
                 parts = self._leader.append_messages(self.job, node, self.hard_state, self.rows)
-                output.messages += [(node, part) for part in parts]
+                admits = self.admission.quote(node, progress)
+                output.messages += [(node, replace(part, admits=admits)) for part in parts]
                 self._leader.on_sent(node, now, self._trip_ns(node, now), len(parts))
             else:
                 progress.next_send_at = min(self.gaps.excused_until(node), now + RECHECK_NS)
@@ -531,15 +509,22 @@ class RaftNode:
         if self._leader is None or source not in self._leader.followers:
             return
         self._leader.on_reply(source, reply, self.hard_state, now)
-        self._track_holder(source, reply)
+        followers = self._leader.followers
+        self.admission.on_reply(source, followers[source], reply, self.hard_state)
+        if reply.held_version and reply.applicant is None and (reply.whole or END_KEY in self.rows):
+            self.hard_state = self.hard_state.with_absent(source, False)
         if self._commit():
             if END_KEY in self.rows:
                 self._persist(output)
                 self._leader.send_soon(now)
             self._advance(output, now)
-        elif self.followers[source].readmit_at:
+        elif followers[source].admit_at:
             self._advance(output, now)
-        self._readmit(now)
+            if self.admission.needs_roll_call(self.followers, self.hard_state):
+                self._write({}, output, now)
+        self.hard_state = self.admission.admit(
+            self.followers, self.hard_state, self.is_job_ended, now
+        )
         self._send_due(output, now)
 
     def _dismiss(self, output: RaftOutput, nodes: tuple[NodeId, ...]) -> None:
@@ -564,19 +549,21 @@ class RaftNode:
             self._persist(output)
         self._candidacy = None
         self.election_at = now + self.election_timeout_ns(now)
-        if self._has_lost_record(source, append):
+        if state.acknowledged is None and self.admission.must_refuse(source, append):
+            if state.is_provisional:
+                self._forget(output)
             self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
             output.messages.append((source, self._append_reply()))
             return
         lacks_base = self._store(append, output)
+        state = self.hard_state
+        if state.is_provisional and (
+            self.is_job_ended or self.admission.is_admitted_by(append, state)
+        ):
+            self.hard_state = replace(state, is_provisional=None)
+            self._persist(output)
         if not output.refused:  # Stay silent about invalid rows, so the leader replaces this node.
             output.messages.append((source, self._append_reply(lacks_base)))
-
-    def _has_lost_record(self, leader: NodeId, append: AppendRows) -> bool:
-        """Return whether the leader counts on a copy of the job of which this node has no trace."""
-        voters = (*append.members, *append.before)
-        is_counted = self.me in voters and self.me not in (append.absent or ())
-        return is_counted and self.hard_state.acknowledged is None and self.readmits(leader)
 
     def _store(self, append: AppendRows, output: RaftOutput) -> bool:
         """Store the state in an append once all of its parts have arrived and passed validation.
@@ -621,15 +608,16 @@ class RaftNode:
             ends_at=append.ends_at,
             absent=append.absent,
             dropped=state.dropped if state.dropped and state.dropped > version else None,
+            is_provisional=True if state.acknowledged is None else None,
         )
         self._persist(output)
         return False
 
     def _append_reply(self, lacks_base: bool = False) -> AppendReply:
         state = self.hard_state
-        return AppendReply(
-            self.job, state.term, *state.held, state.settled, self.has_blobs, lacks_base
-        )
+        applicant = self.admission.incarnation if state.acknowledged is None else None
+        stored = (*state.held, state.settled, self.has_blobs)
+        return AppendReply(self.job, state.term, *stored, lacks_base, applicant=applicant)
 
     def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
         """Become a follower in `term`. `leader` is None if the leader is not known yet."""
@@ -734,7 +722,7 @@ class RaftNode:
         self._candidacy = None
         self._leader = LeaderState(self.pace, self.hard_state.held.version + 1)
         self.hard_state = self.hard_state.with_absent(self.me, False)
-        self._write(output, now)
+        self._write({}, output, now)
         self._advance(output, now)
 
     def _on_vote_request(
@@ -790,4 +778,5 @@ class RaftNode:
         return [(node, part) for part in parts]
 
     def _persist(self, output: RaftOutput) -> None:
+        self._is_stored_as_forming = is_forming(self.hard_state)
         output.rows[HEAD_KEY] = msgspec.msgpack.encode(shortened(self.hard_state))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -43,7 +43,7 @@ NO_STATE = StateVersion()
 class HardState(LastFieldOptional, frozen=True):
     """The Raft metadata that a member persists besides the rows: term, vote and membership."""
 
-    optional_items = 2
+    optional_items = 3
 
     term: Term = 0
     """The highest term that this node has seen. Messages from older terms are rejected."""
@@ -66,6 +66,8 @@ class HardState(LastFieldOptional, frozen=True):
 
     It is `NO_STATE` if the node has proved that it never acknowledged any.
     """
+    is_provisional: Literal[True] | None = None
+    """True if this node had no record when it stored `held`, and has not been admitted since."""
 
     @property
     def acknowledged(self) -> StateVersion | None:
@@ -74,7 +76,7 @@ class HardState(LastFieldOptional, frozen=True):
         A node without any record cannot know, because its disk may have been wiped or restored.
         """
         if self.dropped is None:
-            return self.held if self.held.version else None
+            return self.held if self.held.version and not self.is_provisional else None
         return max(self.held, self.dropped)
 
     def with_absent(self, node: NodeId, is_absent: bool) -> HardState:
@@ -100,6 +102,17 @@ class HardState(LastFieldOptional, frozen=True):
 
 
 hard_states: msgspec.msgpack.Decoder[HardState] = msgspec.msgpack.Decoder(HardState)
+
+
+@dataclass(slots=True)
+class Candidacy:
+    """One round of a Raft election, as the candidate sees it: the PreVote or the real vote."""
+
+    term: int
+    is_pre_vote: bool = True
+    """Whether this is the PreVote round, in which no node changes its term or its vote."""
+    votes: set[NodeId] = field(default_factory=set)
+    """The other nodes that have granted their vote in this round."""
 
 
 @dataclass(slots=True)

@@ -79,6 +79,7 @@ class RaftCluster:
         assert member.raft is None and not member.lost
         member.raft = RaftNode(NodeId(node), JOB, self.wait)
         member.life += 1
+        member.raft.admission.incarnation = member.life
         if HEAD_KEY in member.disk:
             rows = {key: value for key, value in member.disk.items() if key != HEAD_KEY}
             member.raft.restore(hard_states.decode(member.disk[HEAD_KEY]), rows, self.now)

@@ -56,7 +56,7 @@ def random_fault(cluster: RaftCluster) -> None:
 @pytest.mark.long
 def test_no_committed_result_changes_or_is_lost_under_random_faults() -> None:
     terms = 0
-    for seed in range(60):
+    for seed in range(70):
         cluster = replicated_cluster("abc" if seed % 2 else "abcde", "fg", seed)
         for _ in range(40):
             random_fault(cluster)

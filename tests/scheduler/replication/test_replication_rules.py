@@ -11,7 +11,7 @@ import pytest
 
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.bounds import ROW_BYTES_MAX
-from protocols.guard import AppendReply, AppendRows, Members, RequestVote, Row
+from protocols.guard import NOBODY, AppendReply, AppendRows, Members, RequestVote, Row
 from tests.scheduler.replication.raft_member import (
     HELD,
     JOB,
@@ -213,7 +213,7 @@ def test_only_a_committed_end_is_passed_on_as_final() -> None:
     rows = ROWS | {END_KEY: b""}
     assert sent(Member(rows, settled=4).receive("c", request), AppendRows) == []
     assert sent(Member(rows).receive("c", request), AppendRows) == [
-        append(3, 5, dict(sorted(rows.items())), settled=5)
+        append(3, 5, dict(sorted(rows.items())), settled=5, admits=NOBODY)
     ]
 
 
