@@ -17,6 +17,7 @@ from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
+from meshd.scheduler.replication.state import END_KEY
 from protocols.bounds import SHARDS_MAX
 from protocols.guard import CheckpointAvailable, Version
 from protocols.job import Traffic
@@ -89,6 +90,14 @@ class ReplicatedJob:
     def has_job(self) -> bool:
         """Whether this replica has received the rows that define the job."""
         return f"{JOB_KEY}0" in self.raft.rows
+
+    @property
+    def shown_rows(self) -> dict[str, bytes]:
+        """The rows from which users are answered. They have the job's end only once it is final."""
+        rows = self.raft.rows
+        if END_KEY not in rows or self.raft.is_job_ended:
+            return rows
+        return {key: value for key, value in rows.items() if key != END_KEY}
 
     @property
     def lapses_at(self) -> Instant:

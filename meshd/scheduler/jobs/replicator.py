@@ -295,7 +295,7 @@ class JobReplicator:
 
     def _view(self, name: JobId) -> JobView:
         replica = self.replicas[name]
-        view = view_of(name, replica.raft.rows)
+        view = view_of(name, replica.shown_rows)
         if not replica.lapsed or view.row.status is not JobStatus.RUNNING:
             return view
         row = msgspec.structs.replace(view.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST)

@@ -593,6 +593,7 @@ class RaftNode:
         output.refused = self._check(self.rows if append.base else {}, rows)
         if output.refused:
             return False
+        had_ended = self.is_job_ended  # A later leader may not know yet that the end is committed.
         if not append.base:
             output.rows |= dict.fromkeys(key for key in self.rows if key not in rows)
             self.rows = {}
@@ -602,7 +603,7 @@ class RaftNode:
             term=state.term,
             voice=state.voice,
             held=version,
-            settled=append.settled,
+            settled=append.version if had_ended and END_KEY in self.rows else append.settled,
             members=append.members,
             before=append.before,
             ends_at=append.ends_at,
