@@ -202,8 +202,8 @@ class DaemonEnvironment:
         )
 
     def seed(self, daemon: Daemon) -> str | int:
-        """Return the seed of the node's random number generator, which differs at each start."""
-        return f"{daemon.identity.node_id}/{daemon.started_at}"
+        """Return the seed of the node's random number generator, which no clock can repeat."""
+        return f"{daemon.identity.node_id}/{secrets.token_hex(16)}"
 
     def cipher(self, daemon: Daemon) -> Cipher:
         """Return the cipher of the node's packets, whose nonces come from the operating system."""

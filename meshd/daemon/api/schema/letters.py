@@ -47,7 +47,7 @@ class SentLetter(msgspec.Struct):
     """
     refused: str
     """Error code with which the receiver has temporarily refused the letter, such as `port-full`;
-    empty if it has not.
+    empty if it has not. The code `stream-passed` is final, and ends the letter as `expired`.
     """
     obstacle: str = ""
     """Why the letter cannot travel at present, as a sentence; empty if it is on its way or waits
