@@ -245,7 +245,7 @@ class Node:
         self.listings = FileListings(me, self.router, self.files)
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
-        self.letters = Letters(me, self.router)
+        self.letters = Letters(me, self.router, _peek_seed(rng))
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
         self._machines = self._all_machines()
