@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from sim.history.entries import AwaitDelivery, ConfirmLetter, PostLetter, ReceiveLetter
 from sim.history.operations import CLOCK_FAULTS, Anomaly, Operation, Operations, anomaly, grouped
 from sim.history.promises import KEPT, LETTERS_ONCE
+from sim.invariants.waivers import Waiver, waive
 
 
-def check_letters(operations: Operations) -> Iterator[Anomaly]:
-    """Yield the anomalies among a history's letters."""
+def check_letters(operations: Operations, reached: Counter[str] | None = None) -> Iterator[Anomaly]:
+    """Yield the anomalies among a history's letters, and count the waived ones in `reached`."""
+    reached = Counter() if reached is None else reached
     sends = {send.value.letter: send for send in operations.all(PostLetter)}
     reads = [read for read in operations.ok(ReceiveLetter) if read.value.letter]
     first_reads: dict[str, Operation[ReceiveLetter]] = {}
@@ -21,15 +24,16 @@ def check_letters(operations: Operations) -> Iterator[Anomaly]:
             yield anomaly(LETTERS_ONCE, f"{read.node} read {letter}, which nobody sent it", read)
         else:
             first_reads.setdefault(letter, read)
-    yield from _repeated(operations, reads, first_reads)
-    yield from _reordered(operations, sends, first_reads)
-    yield from _lost(operations, first_reads)
+    yield from _repeated(operations, reads, first_reads, reached)
+    yield from _reordered(operations, sends, first_reads, reached)
+    yield from _lost(operations, first_reads, reached)
 
 
 def _repeated(
     operations: Operations,
     reads: list[Operation[ReceiveLetter]],
     first_reads: dict[str, Operation[ReceiveLetter]],
+    reached: Counter[str],
 ) -> Iterator[Anomaly]:
     """Find the letters that were read after their reader had confirmed them."""
     confirmations = grouped(operations.ok(ConfirmLetter), lambda value: value.letter)
@@ -38,7 +42,8 @@ def _repeated(
         for confirmation in confirmations[letter]:
             since = first_reads.get(letter, confirmation).begin
             is_forgotten = read.node in operations.lost_disks(since, read.end)
-            if confirmation.end < read.begin and not is_forgotten:
+            is_repeated = confirmation.end < read.begin
+            if is_repeated and not waive(reached, Waiver.LOST_LETTERS, is_forgotten):
                 what = f"{read.node} read {letter} again after confirming it"
                 yield anomaly(LETTERS_ONCE, what, confirmation, read)
 
@@ -47,6 +52,7 @@ def _reordered(
     operations: Operations,
     sends: dict[str, Operation[PostLetter]],
     first_reads: dict[str, Operation[ReceiveLetter]],
+    reached: Counter[str],
 ) -> Iterator[Anomaly]:
     """Find the letters that were read after one which was sent later in the same stream."""
     latest: dict[tuple[str, str, str], Operation[PostLetter]] = {}
@@ -60,13 +66,13 @@ def _reordered(
             latest[stream] = send
         elif send.is_ok and send.end < newest.begin:
             lost = operations.lost_disks(send.begin, read.end)
-            if lost.isdisjoint((send.node, read.node)):
+            if not waive(reached, Waiver.LOST_LETTERS, send.node in lost or read.node in lost):
                 what = f"{read.node} read {newest.value.letter} before {letter}"
                 yield anomaly(LETTERS_ONCE, what, send, newest, read)
 
 
 def _lost(
-    operations: Operations, first_reads: dict[str, Operation[ReceiveLetter]]
+    operations: Operations, first_reads: dict[str, Operation[ReceiveLetter]], reached: Counter[str]
 ) -> Iterator[Anomaly]:
     """Find the acknowledged letters that their receivers lack after emptying their mailboxes."""
     emptied = {
@@ -81,18 +87,24 @@ def _lost(
         last = emptied.get(letter.destination)
         if last is None or last.begin < send.end or letter.letter in first_reads:
             continue
-        lost = operations.lost_disks(send.begin)
         is_delivered = letter.letter in receipts
         has_expired = last.invoked_at >= send.invoked_at + letter.lifetime_ns
-        # A delivered letter of a stream may still wait for an earlier one that the sender has lost.
-        needs_sender = not is_delivered or bool(letter.stream)
-        if letter.destination in lost or (needs_sender and send.node in lost):
+        if has_expired and not is_delivered:
             continue
-        # A sender numbers a stream by its clock after it has lost its disk.
-        renumbered = operations.lost_disks(before=send.end) & operations.struck(CLOCK_FAULTS)
-        if letter.stream and send.node in renumbered:
-            continue
-        if is_delivered or not has_expired:
+        is_lost = letter.destination in operations.lost_disks(send.begin)
+        is_lost = is_lost or (not is_delivered and _is_lost_at_sender(operations, send))
+        if not waive(reached, Waiver.LOST_LETTERS, is_lost):
             told = "delivered" if is_delivered else "accepted"
             what = f"letter {letter.letter} was {told}, but {letter.destination} never read it"
             yield anomaly(KEPT, what, send, last)
+
+
+def _is_lost_at_sender(operations: Operations, send: Operation[PostLetter]) -> bool:
+    """Return whether a sender has lost an undelivered letter, or may have reused its number.
+
+    The latter takes a rollback that nobody has declared and a wrong clock, and the letter fails.
+    """
+    rolled_back = operations.struck(["rollback"], before=send.end)
+    renumbered = rolled_back & operations.struck(CLOCK_FAULTS, before=send.end)
+    is_refused = bool(send.value.stream) and send.node in renumbered
+    return is_refused or send.node in operations.lost_disks(send.begin)

@@ -15,10 +15,13 @@ from meshd.core import Started
 from meshd.core.roster import Member
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
+from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW
+from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.features import FILES, MODEL
+from protocols.letter import STREAM_PASSED
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
 from sim.engine.host import Host
@@ -28,6 +31,7 @@ from sim.engine.simulator import Simulator
 from sim.invariants.bounds import check_running_sums
 from sim.invariants.invariant import require
 from sim.invariants.leftovers import Leftovers
+from sim.invariants.letters import had_mail
 from sim.invariants.packets import count_packets
 from sim.invariants.sky import check_versions_spread
 from sim.invariants.survival import JobSurvival
@@ -404,9 +408,28 @@ def _delivered(
     there = receiver.node is not None and receiver.node.letters.mailbox.knows(sender.id, name)
     # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")
-    has_lost_disk = "custody" in sender.waived | receiver.waived
-    is_fine = (there and reported) or waive(reached, Waiver.LOST_LETTERS, has_lost_disk)
+    is_fine = there and reported
+    is_fine = is_fine or waive(reached, Waiver.LOST_LETTERS, _is_lost(simulator, name, letter))
     require(is_fine, "a stored letter is delivered", letter, there)
+
+
+def _is_lost(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> bool:
+    """Return whether a lost disk held this letter, or something that its delivery needs."""
+    sender = simulator.host(letter.source).id
+    receiver = simulator.host(letter.destination).id
+    losses = simulator.disk_faults
+    if any(had_mail(loss, sender, name) for loss in losses if loss.node == receiver):
+        return True
+    if letter.state == "ok":
+        return False
+    lost = [loss.rows for loss in losses if loss.node == sender]
+    # Only a rollback that nobody has declared sets the count back and keeps the epoch.
+    reuses_numbers = any(COUNT_ROW in rows and EPOCH_ROW not in rows for rows in lost)
+    return (
+        any(LETTER_ROW + name in rows for rows in lost)
+        or (letter.state == STREAM_PASSED and reuses_numbers)
+        or letter.destination in simulator.destroyed
+    )
 
 
 def _check_recoverable(simulator: Simulator, host: Host) -> None:

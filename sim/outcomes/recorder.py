@@ -129,7 +129,8 @@ class OutcomeRecorder:
                 self.record_report(self.jobs.get(effect.job), effect, now)
             case LetterKept(letter=letter):
                 self.kept_letters.add(letter)
-            case LetterSettled(letter=letter, code=code):
+            case LetterSettled(letter=letter, code=code) if self.letters[letter].state != "ok":
+                # A delivered letter stays so, even if a restored sender lets its copy expire.
                 self.letters[letter].state = code
                 self.letters[letter].settled_at = now
 

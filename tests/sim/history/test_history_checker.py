@@ -230,10 +230,16 @@ def test_a_letter_may_be_lost_only_with_a_disk_that_held_it(node):
     assert broken(fault("wipe", node), send("1"), EMPTY) == [KEPT]
 
 
-def test_a_stream_goes_on_after_its_sender_is_wiped_unless_its_clock_is_wrong():
+def test_a_stream_goes_on_after_its_sender_is_wiped_whatever_its_clock_shows():
     wiped = (fault("wipe", "a"), send("1", "s"), EMPTY)
     assert broken(*wiped) == [KEPT]
-    assert broken(fault("skew", "a"), *wiped) == []
+    assert broken(fault("skew", "a"), *wiped) == [KEPT]
+
+
+def test_no_fault_of_its_sender_excuses_a_delivered_letter_that_is_never_read():
+    sent = (fault("skew", "a"), fault("rollback", "a"), send("1", "s"))
+    assert broken(*sent, EMPTY) == []
+    assert broken(*sent, ("a", AwaitDelivery("1")), fault("wipe", "a"), EMPTY) == [KEPT]
 
 
 def test_a_delivered_letter_needs_neither_its_sender_nor_its_lifetime():
