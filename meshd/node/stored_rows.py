@@ -58,6 +58,7 @@ from meshd.scheduler.jobs.removal_log import REMOVER_ROW, remover_rows
 from meshd.scheduler.jobs.removals import REMOVAL_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, inquiry_rows
 from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, expired_rows
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
@@ -91,6 +92,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     PUBLICATION_ROW: publication_rows.decode,
     SERVICE_ROW: service_rows.decode,
     EXPIRED_ROW: expired_rows.decode,
+    INQUIRY_ROW: inquiry_rows.decode,
+    RESTORED_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     REMOVER_ROW: remover_rows.decode,
     REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
