@@ -113,6 +113,8 @@ class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
     The reply is `protocols.job.OutputsPublished`.
     """
 
+    optional_items = 2
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
@@ -121,10 +123,14 @@ class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
     copies: Literal[1, 2]
     owner: Node_ | None = None
     """The operator to which the job belongs, or None for the sender's."""
+    lost_sinks: Count | None = None
+    """Number of sinks that the job has lost, or None if it has lost none."""
 
 
 class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
     """A maker's request that a node fetch a page of its outputs, and publish a second copy."""
+
+    optional_items = 3
 
     outputs: ShardOutputs
     page: Count
@@ -137,6 +143,10 @@ class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
     files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
     is_foreign: bool | None = None
     """True if the job belongs to another operator than the maker's, otherwise None."""
+    listing: Cid_ | None = None
+    """The result of the run, which tells it from other runs of the same maker."""
+    lost_sinks: Count | None = None
+    """Number of sinks that the job has lost, or None if it has lost none."""
 
 
 class OutputsCopied(msgspec.Struct, frozen=True, array_like=True, tag="outputs-copied"):
@@ -158,13 +168,21 @@ class AskDelivered(msgspec.Struct, frozen=True, array_like=True, tag="ask-delive
     page: Count
 
 
-class OutputsSettled(msgspec.Struct, frozen=True, array_like=True, tag="outputs-settled"):
-    """The reply to `AskDelivered`."""
+class OutputsSettled(LastFieldOptional, frozen=True, tag="outputs-settled"):
+    """The reply to `AskDelivered`, which rests on committed rows only."""
+
+    optional_items = 3
 
     outputs: ShardOutputs
     page: Count
     is_kept: bool
     """True if the maker's run was delivered, or False if the files must be withdrawn."""
+    lost_sinks: Count | None = None
+    """Number of sinks that the job had lost by then, or None if the sender runs release 0.5.0."""
+    listing: Cid_ | None = None
+    """The result of the delivered run, or None if it is not known to be one of this maker's."""
+    is_running: bool | None = None
+    """True if the job has not ended, so that the loss of its sink can still undo the delivery."""
 
 
 FileMessage: TypeAlias = (

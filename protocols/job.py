@@ -446,7 +446,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
-    optional_items = 5
+    optional_items = 6
 
     job: Job_
     shard: ShardIndex
@@ -480,9 +480,11 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The priority of the fetch: the job's or `URGENT_PRIORITY`, or None for the default of 5."""
     user: Name | None = None
     """The job's user, who may read the result at the sink, or None for the owner of its home."""
+    is_listing: bool | None = None
+    """True if the output lists files that the holder has published, otherwise None."""
 
 
-class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):
+class ResultStored(LastFieldOptional, frozen=True, tag="stored"):
     """The sink's confirmation that it has verified a result's hash and written it to disk."""
 
     job: Job_
@@ -492,6 +494,8 @@ class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):
     """The CID of the output that the sink has kept, which is the first that it stored."""
     byte_hops: Count = 0
     """Network cost of delivering the output, in bytes multiplied by links crossed."""
+    maker: Node_ | None = None
+    """The node that has published the files which `output` lists, or None for another result."""
 
 
 class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfetched"):

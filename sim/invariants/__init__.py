@@ -30,6 +30,7 @@ from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.operators import OperatorSeparation
 from sim.invariants.outages import OutagePlanning
+from sim.invariants.outputs import PublishedOutputs
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
@@ -69,6 +70,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StoreLimits,
     DataKeeping,
     FileKeeping,
+    PublishedOutputs,
     ServiceContinuity,
     StandingResults,
     StandingOutcomes,

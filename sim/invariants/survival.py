@@ -10,14 +10,13 @@ A job must complete if either of these holds, and no waiver applies to it then:
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 
 from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
-from protocols.files import FIRST_COPY, PublishedFile
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import jobs_in, raft_state_in
 from sim.engine.host import Host
@@ -107,8 +106,6 @@ class JobSurvival:
         require(is_over, "an accepted job ends", log.job, view)
         if view.row.status is JobStatus.COMPLETED:
             self._check_results(view, log)
-            if view.row.spec.publish and has_majority:
-                self._check_published(view)
             return
         is_revoked = self._simulator.name_of(log.node) in self._simulator.revoked
         is_asked = log.is_cancel_requested or (is_revoked and view.row.code == REVOKED)
@@ -174,34 +171,6 @@ class JobSurvival:
             self._reached, Waiver.DAMAGED_BLOB, sink.blobs.is_lost(kept.output)
         )
         require(is_whole, "every result's blob is stored at its sink", view.job, shard)
-
-    def _check_published(self, view: JobView) -> None:
-        """Check that each output of a completed job is published by one of the nodes that made it.
-
-        A file does not count as a second one while its node still asks whether to withdraw it. A
-        file may be missing only if some node has lost its disk. It may appear twice if the job has
-        lost a sink, and so has run its shards again.
-        """
-        spec = view.row.spec
-        prefix = f"{spec.publish}/{view.row.retry_of or view.job}/"
-        names: set[str] = set()
-        settled: defaultdict[str, list[PublishedFile]] = defaultdict(list)
-        for node in (host.node for host in self._remaining if host.node):
-            doubted = {file for each in node.publications.view() for file in each.files}
-            for file in (each for each in node.files.view() if each.name.startswith(prefix)):
-                names.add(file.name)
-                settled[file.name] += [] if file in doubted else [file]
-        for name, files in settled.items():
-            is_once = sum(file.copy == FIRST_COPY for file in files) <= 1
-            is_same = len({file.cid for file in files}) <= 1
-            is_fair = (is_once and is_same) or waive(
-                self._reached, Waiver.LOST_RESULTS, bool(view.row.sinks)
-            )
-            require(is_fair, "a published output appears once", name, files)
-        if not self._simulator.disk_faults and not self._gone:
-            is_whole = len(names) == len(view.result_shards)
-            require(is_whole, "a published output appears", view.job, sorted(names))
-        self._reached["the outputs of a job were published"] += 1
 
     def _is_equivalent(self, output: Cid | None, expected: Cid) -> bool:
         return output is not None and self._recorder.equivalents.get(output, output) == expected

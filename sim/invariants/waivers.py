@@ -26,7 +26,7 @@ class Waiver(StrEnum):
     RESTORED_JOB = "restored-job"
     """A step of a job may be repeated, because a backup brought back an older state of the job."""
     LOST_RESULTS = "lost-results"
-    """Results may be missing, because their sink lost its disk after it had stored them."""
+    """Results may be missing, because the disk that had stored them was lost or restored."""
     LOST_SERVICE = "lost-service"
     """A service may stall or repeat a turn, because the node that manages it lost its state."""
     LOST_MODEL = "lost-model"

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.publications import Publications
+from meshd.scheduler.jobs.states import ShardRow
 from meshd.scheduler.placement import slots
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule
+from protocols.files import OutputsSettled
 from tests.mutants.registry import mutant
 from tests.mutants.seed_kinds import CLUSTERS
 
@@ -43,8 +47,28 @@ def making_way_costs_a_retry(original):
 @mutant(
     "the files of a run that was not delivered stay published",
     Publications,
-    "_was_kept",
+    "_answer",
     among=CLUSTERS,
 )
 def outputs_never_withdrawn(original):
-    return lambda self, outputs: True
+    return lambda self, question: OutputsSettled(question.outputs, question.page, True)
+
+
+@mutant(
+    "the latest run's files are kept, although the sink has an earlier run's listing",
+    ShardRow,
+    "delivered",
+    among=CLUSTERS,
+)
+def listing_of_another_run(original):
+    return lambda self, stored: original(self, replace(stored, maker=None))
+
+
+@mutant(
+    "a deposed coordinator settles a publication from its uncommitted rows",
+    Publications,
+    "_committed_view",
+    among=CLUSTERS,
+)
+def uncommitted_rows_answer(original):
+    return lambda self, job: self._scheduler.find(job)

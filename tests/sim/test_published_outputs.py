@@ -14,6 +14,7 @@ from meshd.core.storage import Retention
 from meshd.network.files import published
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols.cid import cid_of
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -89,13 +90,13 @@ def test_only_one_run_of_a_verified_shard_publishes():
 @pytest.mark.long
 def test_a_run_that_was_not_delivered_is_withdrawn_when_its_node_returns(monkeypatch):
     kept = []
-    settle = Publications._settle
+    settle = UnsettledPublications._settle
 
-    def noted(*arguments, is_kept):
-        kept.append(is_kept)
-        return settle(*arguments, is_kept=is_kept)
+    def noted(self, answer, now):
+        kept.append(answer.is_kept)
+        return settle(self, answer, now)
 
-    monkeypatch.setattr(Publications, "_settle", noted)
+    monkeypatch.setattr(UnsettledPublications, "_settle", noted)
     world = mesh()
     job = submit(world, "b", "c")
     with monkeypatch.context() as losing:
@@ -299,7 +300,7 @@ def test_a_standing_job_takes_an_output_with_two_copies_once(starts_in_doubt, mo
     nodes = tuple(world.host(name).id for name in "abcd")
     wanted = StandingJobWanted("filter", spec, "p/**", nodes, True)
     with monkeypatch.context() as unanswered:
-        unanswered.setattr(Publications, "_was_kept", lambda *_: None)
+        unanswered.setattr(Publications, "_answer", lambda *_: None)
         if not starts_in_doubt:
             world.inject(world.host("a"), wanted)
         submit(world, "b", publish_copies=2)

@@ -443,6 +443,8 @@ class JobsApi:
             exact = "" if identity == name else f", where {identity} names this job alone"
             raise NotFound("result-elsewhere", message + exact)
         outputs = self._sound_results(name, identity, request)
+        for shard in self._scheduler.sink.withdrawn_shards(view) if view else ():
+            outputs.pop(shard, None)
         total = view.results if view else self._scheduler.sink.rows_of(identity)[0].shards
         if len(outputs) < total and request.partial == "no":
             if view is not None and view.row.status is not JobStatus.RUNNING:

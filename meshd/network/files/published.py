@@ -105,7 +105,7 @@ class PublishedFiles:
         """The disk space that the files may take, or 0 if there is no limit."""
         self.retention = retention
         self.in_doubt: set[PublishedFile] = set()
-        """The outputs of jobs that may yet be withdrawn. `Publications` maintains this set."""
+        """The outputs of jobs that may yet be withdrawn. `UnsettledPublications` maintains it."""
         self._me = me
         self._router = router
         self._blobs = blobs
@@ -164,6 +164,23 @@ class PublishedFiles:
     def is_own(self, name: str) -> bool:
         """Return whether a file has this name, and belongs to this node's operator."""
         return name in self._table.files and name not in self._foreign.files
+
+    def other_holder(self, name: str) -> NodeId | None:
+        """Return the node with the other copy of an output, or None if it has only one."""
+        return self._other_holders.get(name)
+
+    def has_blob(self, file: OutputFile) -> bool:
+        return file.cid in self._blobs.pins
+
+    def pin(self, files: Iterable[OutputFile]) -> list[Effect]:
+        """Take a reference to the blob of each file, even if it is gone, without publishing it."""
+        effects: list[Effect] = []
+        for file in files:
+            if self.has_blob(file):
+                effects.append(BlobWanted(file.cid, self._me, 0))
+            else:
+                self._blobs.pins.add_lost(file.cid)
+        return effects
 
     def is_final(self, file: PublishedFile) -> bool:
         """Return whether a file is one for standing jobs: neither in doubt nor a second copy."""

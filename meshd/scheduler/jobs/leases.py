@@ -426,6 +426,7 @@ class Leases(LeaseGrants):
             confirmed=self._confirmed_results(job),
             priority=None if priority == DEFAULT_PRIORITY else priority,
             user=job.row.user,
+            is_listing=bool(job.row.spec.publish) or None,
         )
         sent = self._messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, number)
@@ -465,8 +466,9 @@ class Leases(LeaseGrants):
             own = replace(own, receipt=result.receipt, traffic=own.traffic or result.traffic)
         # The row of the delivered run says whose published files are kept.
         if job.row.spec.publish and all(job.shards[i].holder != result.holder for i in copies):
-            own = replace(own, holder=result.holder)
-        job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
+            own = replace(own, holder=result.holder, epoch=min(own.epoch + 1, EPOCH_LIMIT))
+        own = replace(own, output=result.output, byte_hops=result.byte_hops, maker=result.maker)
+        job.put(shard, own)
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
 

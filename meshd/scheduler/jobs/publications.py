@@ -5,8 +5,8 @@ coordinator asks only the run that it has accepted to publish them, and delivers
 sink once they are on disk. If the job asks for a second copy, another node publishes that first.
 
 A lease can still end between the publication and the delivery, and the shard then runs again. A
-publication is therefore *in doubt*, as in two-phase commit, until a guardian of the job says whose
-run was delivered. Files of any other run are withdrawn. Standing jobs get a file only then.
+publication is therefore in doubt until a guardian of the job says whose run was delivered, as
+`unsettled` describes. A guardian answers only from rows that it knows to be committed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from meshd.base.waits import Backoff
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -24,11 +23,7 @@ from meshd.core import (
     BlobWanted,
     Effect,
     Event,
-    FileAdded,
-    FileRemoved,
-    Note,
     PayloadArrived,
-    Persist,
     ShardFinished,
     Started,
     TimerFired,
@@ -37,7 +32,15 @@ from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.held_shard import Lease
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.states import JobStatus, Phase
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
+from meshd.scheduler.jobs.unsettled import (
+    PUBLICATION_ROW,
+    OutputPage,
+    RunFiles,
+    UnsettledOutputs,
+    UnsettledPublications,
+    publication_rows,
+)
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, JobMessenger, Messenger
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
@@ -45,63 +48,28 @@ from protocols.features import V5
 from protocols.files import (
     CHANGES_MAX,
     FILE_PORT,
-    FIRST_COPY,
-    SECOND_COPY,
     AskDelivered,
     CopyOutputs,
     FileMessage,
     OutputFile,
     OutputsCopied,
     OutputsSettled,
-    PublishedFile,
     PublishOutputs,
     ShardOutputs,
 )
 from protocols.job import OutputsPublished
-from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, NodeId
+from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
-PUBLICATION_ROW = "publication/"
-"""Key prefix of the stored rows of the publications that are in doubt."""
+__all__ = ["PUBLICATION_ROW", "Publications", "publication_rows"]
 
 DOUBT_NS = 24 * HOUR
 """Time after a job's deadline at which files are kept, if no guardian has said whose they are."""
-
-ASKING = Backoff(SECOND, 10 * MINUTE)
-"""The delay between two questions about a publication that is in doubt."""
 
 COPY_FETCH_NS = 60 * SECOND
 """Timeout for fetching the second copy of a file."""
 
 COPIES_MAX = 1_024
 """Maximum number of pages of files that a node copies at a time. More get "fetches-full"."""
-
-_Page = tuple[ShardOutputs, int]
-"""The outputs of a run, and the number of a page of them. The maker has them all on page 0."""
-
-
-class UnsettledOutputs(msgspec.Struct, frozen=True, array_like=True):
-    """The stored record of files that this node has published, and may have to withdraw."""
-
-    outputs: ShardOutputs
-    page: int
-    guardians: tuple[NodeId, ...]
-    """The nodes that can say whose run was delivered, beginning with the coordinator."""
-    kept_at: Instant
-    """Time at which the doubt ends without an answer."""
-    files: tuple[PublishedFile, ...]
-
-
-publication_rows = msgspec.msgpack.Decoder(UnsettledOutputs)
-"""The decoder of a publication's stored row."""
-
-
-@dataclass(slots=True)
-class _Doubt:
-    """A publication that is in doubt, and the timer of the questions about it."""
-
-    publication: UnsettledOutputs
-    ask_at: Instant
-    asked_count: int = 0
 
 
 @dataclass(slots=True)
@@ -120,6 +88,7 @@ class _Made:
     refusals: dict[NodeId, str] = field(default_factory=dict)
     """The nodes that keep no second copy, each with the reason."""
     is_published: bool = False
+    lost_sinks: int = 0
     is_foreign: bool = False
     """Whether the job belongs to another operator than this node's."""
 
@@ -154,16 +123,17 @@ class Publications:
         self._job_messenger = JobMessenger(me, "pj", router.pace)
         self._made: dict[str, _Made] = {}
         """The files of each finished run that this node holds, by the id of the run."""
-        self._copies: dict[_Page, _Copy] = {}
-        self._doubts: dict[_Page, _Doubt] = {}
-        self._ask_at: Instant | None = None
+        self._copies: dict[OutputPage, _Copy] = {}
+        self.unsettled = UnsettledPublications(
+            me, router, scheduler.gaps, files, self._send, self._is_refused
+        )
 
     def view(self) -> tuple[UnsettledOutputs, ...]:
         """Return the publications that are in doubt."""
-        return tuple(doubt.publication for doubt in self._doubts.values())
+        return self.unsettled.in_doubt()
 
     def next_deadline(self) -> Instant | None:
-        return self._ask_at
+        return self.unsettled.next_deadline()
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -176,19 +146,16 @@ class Publications:
             case ShardFinished():
                 return self._on_finished(event, now)
             case Started(rows=rows):
-                self._restore(rows, now)
-                return []
+                return self._restore(rows, now)
             case _:
                 assert isinstance(event, TimerFired)
-                return self._ask(now)
+                return self.unsettled.wake(now)
 
-    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
-        for key, value in rows:
-            if key.startswith(PUBLICATION_ROW):
-                self._doubt(publication_rows.decode(value), now + ASKING.first_ns)
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for file in self._files.view():
             if file.copy is not None:
                 self._router.blob_holders.add(file.cid, self._me)
+        return self.unsettled.restore(rows, now)
 
     def _on_payload(self, event: PayloadArrived, now: Instant) -> list[Effect]:
         source = event.source
@@ -202,11 +169,10 @@ class Publications:
                 return self._copy(message, now)
             case OutputsCopied():
                 return self._on_copied(source, message, now)
-            case AskDelivered(outputs=outputs) if (kept := self._was_kept(outputs)) is not None:
-                return [self._send(source, OutputsSettled(outputs, message.page, kept), now)]
-            case OutputsSettled(outputs=outputs, page=page) if (outputs, page) in self._doubts:
-                if source in self._doubts[outputs, page].publication.guardians:
-                    return self._settle((outputs, page), is_kept=message.is_kept)
+            case AskDelivered() if answer := self._answer(message):
+                return [self._send(source, answer, now)]
+            case OutputsSettled():
+                return self.unsettled.on_answer(source, message, now)
         return []
 
     def _send(self, node: NodeId, message: FileMessage, now: Instant) -> Effect:
@@ -234,8 +200,8 @@ class Publications:
         effects: list[Effect] = []
         for made in [self._made.pop(run) for run in runs if run not in held]:
             effects += [BlobUnwanted(file.cid) for file in made.files]
-            if made.outputs is not None and (doubt := self._doubts.get((made.outputs, 0))):
-                self._doubt(doubt.publication, now)
+            if made.outputs is not None:
+                self.unsettled.ask_now((made.outputs, 0), now)
         return effects
 
     def _on_accepted(self, source: NodeId, request: PublishOutputs, now: Instant) -> list[Effect]:
@@ -250,6 +216,10 @@ class Publications:
             return [self._reply(source, refusal, now)]
         made.outputs = ShardOutputs(request.job, request.result, self._me)
         made.lease = lease
+        if made.lost_sinks < (request.lost_sinks or 0):  # Its files may have been withdrawn.
+            made.lost_sinks = request.lost_sinks or 0
+            made.is_published = False
+            made.forget_second()
         made.is_foreign = self._is_foreign(source, request)
         return self._proceed(made, request.copies, now)
 
@@ -283,12 +253,8 @@ class Publications:
         effects: list[Effect] = []
         code = "ok"
         message = ""
-        refusal = (
-            None
-            if made.is_published
-            else self._refusal(made.outputs, made.files, is_foreign=made.is_foreign)
-        )
-        if refusal:
+        run = RunFiles(made.listing, made.files, made.second, made.is_foreign)
+        if not made.is_published and (refusal := self._refusal((made.outputs, 0), run)):
             code, message = refusal
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made, shard.offer.sink, now)
@@ -301,6 +267,8 @@ class Publications:
                     kept_at,
                     page,
                     made.is_foreign or None,
+                    made.listing,
+                    made.lost_sinks or None,
                 )
                 return [self._send(made.second, request, now)]
             if not made.refusals and self._possible_holders():
@@ -311,23 +279,25 @@ class Publications:
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
             made.is_published = True
-            publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, ())
-            effects = self._publish(
-                publication, made.files, made.second, now, is_foreign=made.is_foreign
-            )
+            publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, (), made.lost_sinks)
+            effects = self.unsettled.publish(publication, run, now)
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
 
-    def _refusal(
-        self, outputs: ShardOutputs, files: tuple[OutputFile, ...], *, is_foreign: bool
-    ) -> tuple[str, str] | None:
+    def _is_refused(self, key: OutputPage, run: RunFiles) -> bool:
+        return self._refusal(key, run) is not None
+
+    def _refusal(self, key: OutputPage, run: RunFiles) -> tuple[str, str] | None:
         """Return the code and the message with which a run's files are refused, or None."""
-        if is_foreign and any(self._files.is_own(file.name) for file in files):
+        files = run.files
+        if self.unsettled.is_full(key):
+            return "files-full", "its node keeps too many undelivered runs of it; check the sink"
+        if run.is_foreign and any(self._files.is_own(file.name) for file in files):
             return "name-taken", "a file of its node's operator has the name; change `publish`"
-        if is_foreign and not self._files.fits_beside_own(files):
+        if run.is_foreign and not self._files.fits_beside_own(files):
             message = "its node belongs to another operator, whose files leave no room"
             return "files-full", f"{message}; choose other nodes with `placement.operator`"
-        message = self._lack_of_room(outputs, files)
+        message = self._lack_of_room(key[0], files)
         return ("files-full", message) if message else None
 
     def _lack_of_room(self, outputs: ShardOutputs, files: tuple[OutputFile, ...]) -> str:
@@ -424,11 +394,14 @@ class Publications:
         if not (code := copy.code or self._copy_refusal(request)):
             kept_at = self._router.clocks.local_time(maker, request.kept_at)
             publication = UnsettledOutputs(
-                request.outputs, request.page, request.guardians, kept_at, ()
+                request.outputs,
+                request.page,
+                request.guardians,
+                kept_at,
+                (),
+                request.lost_sinks or 0,
             )
-            effects = self._publish(
-                publication, request.files, maker, now, is_foreign=bool(request.is_foreign)
-            )
+            effects = self.unsettled.publish(publication, _run_of(request), now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
         return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
 
@@ -437,102 +410,52 @@ class Publications:
 
         A late request of an earlier run must not replace the files of the run that followed it.
         """
-        doubt = self._doubts.get((request.outputs, request.page))
-        repeated = doubt.publication.files if doubt else ()
+        key = (request.outputs, request.page)
+        earlier = self.unsettled.get(key)
+        repeated = earlier.files if earlier else ()
         made_at = self._router.clocks.local_time(request.outputs.maker, request.made_at)
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
             if file.date > made_at and file not in repeated:
                 return "name-taken"
-        refusal = self._refusal(request.outputs, request.files, is_foreign=bool(request.is_foreign))
+        refusal = self._refusal(key, _run_of(request))
         return refusal[0] if refusal else ""
 
-    # --- publications in doubt ------------------------------------------------------------------
+    # --- a guardian of the job ------------------------------------------------------------------
 
-    def _publish(
-        self,
-        publication: UnsettledOutputs,
-        files: tuple[OutputFile, ...],
-        other: NodeId | None,
-        now: Instant,
-        *,
-        is_foreign: bool,
-    ) -> list[Effect]:
-        """Publish files, in place of those of an earlier run of the shard that are in doubt.
+    def _answer(self, question: AskDelivered) -> OutputsSettled | None:
+        """Return whether the delivered run of a shard is this maker's, or None if that is open.
 
-        Args:
-            other: The node that keeps their other copy, if they have two.
+        A coordinator marks a shard as delivered only after the commit, unlike a replica.
         """
-        key = (publication.outputs, publication.page)
-        is_maker = publication.outputs.maker == self._me
-        names = {file.name for file in files}
-        effects: list[Effect] = []
-        if key in self._doubts:
-            stale = self._end_doubt(key)
-            effects += [FileRemoved(file.name) for file in stale if file.name not in names]
-        for file in files:
-            effects += self._files.put_output(
-                file, FIRST_COPY if is_maker else SECOND_COPY, now, other, is_foreign=is_foreign
-            )
-            self._router.blob_holders.add(file.cid, self._me)
-        published = tuple(filter(None, (self._files.get(file.name) for file in files)))
-        publication = msgspec.structs.replace(publication, files=published)
-        # The maker asks when its lease ends. The other node does not learn of that.
-        self._doubt(publication, publication.kept_at if is_maker else now + ASKING.first_ns)
-        return [Persist(_row_key(key), msgspec.msgpack.encode(publication)), *effects]
-
-    def _end_doubt(self, key: _Page) -> list[PublishedFile]:
-        """Forget a publication, and return its files that have not been removed or replaced."""
-        files = self._doubts.pop(key).publication.files
-        self._files.in_doubt.difference_update(files)
-        return [file for file in files if self._files.get(file.name) == file]
-
-    def _doubt(self, publication: UnsettledOutputs, ask_at: Instant) -> None:
-        self._doubts[publication.outputs, publication.page] = _Doubt(publication, ask_at)
-        self._files.in_doubt.update(publication.files)
-        self._ask_at = ask_at if self._ask_at is None else min(self._ask_at, ask_at)
-
-    def _ask(self, now: Instant) -> list[Effect]:
-        """Ask about the publications that are due: the coordinator first, then all guardians."""
-        effects: list[Effect] = []
-        for key, doubt in [entry for entry in self._doubts.items() if entry[1].ask_at <= now]:
-            guardians = doubt.publication.guardians
-            if doubt.publication.kept_at <= self._router.steady.earliest(now) and doubt.asked_count:
-                effects += self._settle(key, is_kept=True)
-                continue
-            asked = guardians if doubt.asked_count else guardians[:1]
-            effects += [self._send(node, AskDelivered(*key), now) for node in asked]
-            arrives_at = min(self._scheduler.gaps.arrival(node, now) or now for node in asked)
-            delay_ns = self._router.pace.stretch(ASKING.delay_ns(doubt.asked_count))
-            doubt.ask_at = max(now, arrives_at) + delay_ns
-            doubt.asked_count += 1
-        self._ask_at = min((doubt.ask_at for doubt in self._doubts.values()), default=None)
-        return effects
-
-    def _was_kept(self, outputs: ShardOutputs) -> bool | None:
-        """Return whether the delivered run of a shard is this maker's, or None if that is open."""
+        outputs = question.outputs
         if job := self._scheduler.coordinator.store.jobs.get(outputs.job):
-            status = job.row.status
+            record = job.row
             numbers = job.copies[outputs.shard] if outputs.shard < len(job.copies) else []
             rows = [job.shards[number] for number in numbers]
-        elif view := self._scheduler.find(outputs.job):
-            status = view.row.status
+        elif view := self._committed_view(outputs.job):
+            record = view.row
             rows = [each.row for each in view.shards if each.shard == outputs.shard]
         else:
             return None
-        if delivered := [row for row in rows if row.phase is Phase.DELIVERED]:
-            return any(row.holder == outputs.maker for row in delivered)
-        return False if status in (JobStatus.FAILED, JobStatus.CANCELLED) else None
+        delivered = [row for row in rows if row.phase is Phase.DELIVERED]
+        if not delivered and record.status not in (JobStatus.FAILED, JobStatus.CANCELLED):
+            return None
+        if delivered and delivered[0].maker is not None:
+            is_kept = delivered[0].maker == outputs.maker
+            listing = delivered[0].output if is_kept else None
+        else:  # A sink or a coordinator of release 0.5.0 names no maker.
+            is_kept = any(row.holder == outputs.maker for row in delivered)
+            listing = None
+        is_running = record.status in (JobStatus.RUNNING, JobStatus.UNKNOWN) or None
+        lost_sinks = len(record.sinks)
+        return OutputsSettled(outputs, question.page, is_kept, lost_sinks, listing, is_running)
 
-    def _settle(self, key: _Page, *, is_kept: bool) -> list[Effect]:
-        """End the doubt about a publication: give its files to standing jobs, or withdraw them."""
-        files = self._end_doubt(key)
-        settled = Persist(_row_key(key), None)
-        if is_kept:
-            return [settled, *(FileAdded(file) for file in files if file.copy == FIRST_COPY)]
-        note = Note("outputs-withdrawn", {"job": key[0].job, "shard": key[0].shard})
-        return [settled, *(FileRemoved(file.name) for file in files), note]
+    def _committed_view(self, job: JobId) -> JobView | None:
+        """Return this node's replica of a job, or None unless all of its rows are committed."""
+        replicator = self._scheduler.replicator
+        replica = replicator.replicas.get(job)
+        return replicator.find(job) if replica and replica.raft.is_committed else None
 
 
-def _row_key(key: _Page) -> str:
-    outputs, page = key
-    return f"{PUBLICATION_ROW}{outputs.job}/{outputs.shard}/{outputs.maker}/{page}"
+def _run_of(request: CopyOutputs) -> RunFiles:
+    return RunFiles(request.listing, request.files, request.outputs.maker, bool(request.is_foreign))

@@ -44,7 +44,8 @@ class Publishing:
         if len(self._asked_at) > PUBLISHING_MAX:
             del self._asked_at[next(iter(self._asked_at))]
         copies = job.row.spec.publish_copies or 1
-        request = PublishOutputs(*lease, job.shard_of(number), copies, job.row.owner)
+        lost_sinks = len(job.row.sinks) or None
+        request = PublishOutputs(*lease, job.shard_of(number), copies, job.row.owner, lost_sinks)
         return [self._messenger.send(holder, request, now)]
 
     def on_published(self, job: ActiveJob, number: int) -> None:

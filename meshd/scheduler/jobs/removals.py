@@ -246,12 +246,12 @@ class JobRemovals:
 
     def _may_remove(self, source: NodeId, views: list[JobView]) -> bool:
         """Return whether a node may have a job deleted here. Only the home knows better than a
-        record that shows the job running.
+        record that has no end, not even one whose commit this node has yet to hear of.
         """
         if not self._has_say(source, views):
             return False
         latest = views[-1]
-        if latest.row.status is JobStatus.RUNNING:
+        if latest.row.status is JobStatus.RUNNING and not self._replicator.proposed_end(latest.job):
             return source == latest.row.home
         return any(source in (view.row.home, *self._guardians(view)) for view in views)
 

@@ -10,10 +10,10 @@ from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
-from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, first_id
 from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, is_turn, stem_of
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW, JobView, Phase, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
 from protocols.bounds import DEADLINE_S_MAX
@@ -101,6 +101,17 @@ class Sink:
         """Return the results of all attempts at a job by shard. A later attempt's result wins."""
         attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
         return {shard: row for rows in attempts for shard, row in rows.items()}
+
+    def withdrawn_shards(self, view: JobView) -> set[int]:
+        """Return the shards whose stored listings name files that are withdrawn.
+
+        That happens if an attempt ends after a listing has arrived, but before that is committed.
+        """
+        if not view.row.spec.publish:
+            return set()
+        pending = () if view.row.status in RETRYABLE else self.by_job.get(view.job, ())
+        undelivered = (i for i in view.result_shards if view.rows[i].phase is not Phase.DELIVERED)
+        return set(undelivered).intersection(self.results_of(first_id(view))).difference(pending)
 
     def rows_of(self, job: JobId, homes: Container[NodeId] | None = None) -> list[ResultRow]:
         """Return the stored results of all attempts at a job, from these homes or else from any."""
@@ -330,6 +341,8 @@ class Sink:
             )
             if ready.priority == URGENT_PRIORITY:
                 row = msgspec.structs.replace(row, urgent=True)
+            if ready.is_listing:
+                row = msgspec.structs.replace(row, maker=ready.holder)
             if self._is_foreign(scheduler, ready):
                 row = msgspec.structs.replace(row, is_foreign=True)
             row = msgspec.structs.replace(row, stored_at=self._steady.read(now), user=ready.user)
@@ -362,7 +375,9 @@ class Sink:
     def _stored(
         self, scheduler: NodeId, ready: ResultReady, row: ResultRow, now: Instant
     ) -> Effect:
-        stored = ResultStored(ready.job, ready.shard, ready.epoch, row.output, row.byte_hops)
+        stored = ResultStored(
+            ready.job, ready.shard, ready.epoch, row.output, row.byte_hops, row.maker
+        )
         return self._messenger.send(scheduler, stored, now)
 
     def _unavailable(

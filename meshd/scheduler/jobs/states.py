@@ -146,7 +146,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 4
+    optional_items = 5
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -178,6 +178,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """True if the latest run has marked its result as urgent, otherwise None."""
     traffic: Traffic | None = None
     """The transfers that brought the blobs of the shard's runs to their nodes, or None."""
+    maker: Node_ | None = None
+    """The node that has published the files of a delivered listing, or None if that is unknown."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -198,11 +200,18 @@ class ShardRow(LastFieldOptional, frozen=True):
     def unassigned(self, replaced: int) -> ShardRow:
         """Return a copy of the row that waits for a node again, without a holder or an output."""
         made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None, "out_files": None}
-        return self.to(Phase.WAITING, holder=None, replaced=min(replaced, TALLY_LIMIT), **made)
+        replaced = min(replaced, TALLY_LIMIT)
+        return self.to(Phase.WAITING, holder=None, maker=None, replaced=replaced, **made)
 
     def delivered(self, stored: ResultStored) -> ShardRow:
-        """Return a copy of the row that is marked as delivered, with the output the sink stored."""
-        made = {"output": stored.output, "byte_hops": stored.byte_hops}
+        """Return a copy of the row that is marked as delivered, with the output the sink stored.
+
+        If the sink already had a different listing, the run that made that one is delivered.
+        """
+        made: dict[str, object] = {"output": stored.output, "byte_hops": stored.byte_hops}
+        if stored.maker is not None:
+            maker = self.holder if stored.output == self.output else stored.maker
+            made |= {"holder": maker, "maker": maker}
         return self.to(
             Phase.DELIVERED, **made, sketch=None, saved=None, saved_ns=0, saved_inputs=None
         )
@@ -211,7 +220,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
-    optional_items = 6
+    optional_items = 7
 
     output: Cid
     name: str
@@ -236,6 +245,8 @@ class ResultRow(LastFieldOptional, frozen=True):
     """True if the job belongs to another operator than this node's, otherwise None."""
     user: Name | None = None
     """The job's user, or None if that is the owner of its home or was not announced."""
+    maker: NodeId | None = None
+    """The node that has published the files which `output` lists, or None for another result."""
 
     @property
     def cids(self) -> tuple[Cid, ...]:

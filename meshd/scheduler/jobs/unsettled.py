@@ -1,0 +1,385 @@
+"""The outputs of jobs that a node has published, and may have to withdraw.
+
+This is the participant's side of a two-phase commit. A publication is *in doubt* until a guardian
+says which run of its shard was delivered. All runs of a shard use the same names, so a node keeps
+those that it cannot show as *staged* runs: their blobs are pinned, but they have no names.
+
+A delivery is final only once its job has ended, because the shards of a lost sink run again. Until
+then the node polls the guardians, with one question for all of the job's delivered outputs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.base.waits import Backoff
+from meshd.core import BlobUnwanted, Effect, FileAdded, FileRemoved, Note, Persist
+from meshd.network.files.published import PublishedFiles
+from meshd.routing.router import Router
+from meshd.scheduler.placement.gaps import Gaps
+from protocols.files import (
+    ASKED_MAX,
+    FIRST_COPY,
+    SECOND_COPY,
+    AskDelivered,
+    FileMessage,
+    OutputFile,
+    OutputsSettled,
+    PublishedFile,
+    ShardOutputs,
+)
+from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
+
+PUBLICATION_ROW = "publication/"
+"""Key prefix of the stored rows of the publications that are not final."""
+
+ASKING = Backoff(SECOND, 10 * MINUTE)
+"""The delay between two questions about a publication that is not final."""
+
+STAGED_RUNS_MAX = 8
+"""Maximum number of staged runs of one shard and maker. A further run gets "files-full"."""
+
+OutputPage = tuple[ShardOutputs, int]
+"""The outputs of a run, and the number of a page of them. The maker has them all on page 0."""
+
+
+class RunFiles(msgspec.Struct, frozen=True, array_like=True):
+    """The files of one run, or a page of them, with all that is needed to publish them."""
+
+    listing: Cid | None
+    """The run's result, or None if a node of release 0.5.0 has not named it."""
+    files: tuple[OutputFile, ...]
+    other: NodeId | None
+    """The node that keeps their other copy, if they have two."""
+    is_foreign: bool
+
+
+class UnsettledOutputs(msgspec.Struct, frozen=True, array_like=True):
+    """The stored record of files that this node has published, and may have to withdraw."""
+
+    outputs: ShardOutputs
+    page: int
+    guardians: tuple[NodeId, ...]
+    """The nodes that can say whose run was delivered, beginning with the coordinator."""
+    kept_at: Instant
+    """Time at which the doubt ends without an answer."""
+    files: tuple[PublishedFile, ...]
+    lost_sinks: int = 0
+    """Number of sinks that the job is known to have lost. An answer with fewer is out of date."""
+    listing: Cid | None = None
+    """The result of the run that has made `files`, or None if that is unknown."""
+    was_delivered: bool = False
+    """Whether a guardian has confirmed `files`, so that standing jobs have been given them."""
+    staged: tuple[RunFiles, ...] = ()
+
+    @property
+    def key(self) -> OutputPage:
+        return self.outputs, self.page
+
+
+publication_rows = msgspec.msgpack.Decoder(UnsettledOutputs)
+"""The decoder of a publication's stored row."""
+
+
+@dataclass(slots=True)
+class _Doubt:
+    """A publication that is in doubt, and the timer of the questions about it."""
+
+    publication: UnsettledOutputs
+    ask_at: Instant
+    asked_count: int = 0
+
+
+@dataclass(slots=True)
+class _Delivered:
+    """The delivered publications of a running job, and the timer of the questions about its end."""
+
+    ask_at: Instant
+    asked_count: int = 1
+    pages: dict[OutputPage, UnsettledOutputs] = field(default_factory=dict)
+
+    @property
+    def publication(self) -> UnsettledOutputs:
+        """The publication that stands for all. The latest has the newest list of guardians."""
+        return next(reversed(self.pages.values()))
+
+
+class UnsettledPublications:
+    """Publishes runs provisionally, and keeps or withdraws them as the guardians decide.
+
+    Args:
+        send: Returns the effect that sends a message to a node.
+        is_refused: Returns whether the limits of this node forbid it to publish a run.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        gaps: Gaps,
+        files: PublishedFiles,
+        send: Callable[[NodeId, FileMessage, Instant], Effect],
+        is_refused: Callable[[OutputPage, RunFiles], bool],
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._gaps = gaps
+        self._files = files
+        self._send = send
+        self._is_refused = is_refused
+        self._doubts: dict[OutputPage, _Doubt] = {}
+        self._delivered: dict[JobId, _Delivered] = {}
+        self._ask_at: Instant | None = None
+
+    def in_doubt(self) -> tuple[UnsettledOutputs, ...]:
+        return tuple(doubt.publication for doubt in self._doubts.values())
+
+    def delivered(self, job: JobId) -> tuple[UnsettledOutputs, ...]:
+        """Return the publications that only wait for the end of a job."""
+        return tuple(self._delivered[job].pages.values()) if job in self._delivered else ()
+
+    def get(self, key: OutputPage) -> UnsettledOutputs | None:
+        if key in self._doubts:
+            return self._doubts[key].publication
+        delivered = self._delivered.get(key[0].job)
+        return delivered.pages.get(key) if delivered else None
+
+    def is_full(self, key: OutputPage) -> bool:
+        """Return whether no further run of this shard and maker can be kept."""
+        publication = self.get(key)
+        return publication is not None and len(publication.staged) >= STAGED_RUNS_MAX
+
+    def next_deadline(self) -> Instant | None:
+        return self._ask_at
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Load the publications after a restart, and pin the blobs of their staged runs."""
+        effects: list[Effect] = []
+        for key, value in rows:
+            if key.startswith(PUBLICATION_ROW):
+                publication = publication_rows.decode(value)
+                self._doubt(publication, now + ASKING.first_ns)
+                effects += [pin for run in publication.staged for pin in self._files.pin(run.files)]
+        return effects
+
+    # --- the first phase ------------------------------------------------------------------------
+
+    def publish(self, new: UnsettledOutputs, run: RunFiles, now: Instant) -> list[Effect]:
+        """Publish a run in place of others that are in doubt, or stage it behind a delivered one.
+
+        The request may come from a deposed coordinator, so it destroys nothing.
+
+        Args:
+            new: The record of the publication, as yet without files.
+        """
+        earlier = self.get(new.key)
+        taken = {file for each in run.files if (file := self._files.get(each.name)) and file.copy}
+        is_staged = not taken <= self._files.in_doubt or bool(earlier and earlier.was_delivered)
+        effects = self._files.pin(run.files) if is_staged else self._displace(new, run, taken)
+        publication = self._take(new.key) if earlier else new
+        repeated = [each for each in publication.staged if _is_same(each, run)]
+        staged = tuple(each for each in publication.staged if each not in repeated)
+        publication = replace(
+            publication,
+            guardians=tuple(dict.fromkeys((*new.guardians, *publication.guardians)))[:ASKED_MAX],
+            lost_sinks=max(new.lost_sinks, publication.lost_sinks),
+            staged=(*staged, run) if is_staged else staged,
+        )
+        if not is_staged:
+            publication, shown = self._show(publication, run, now)
+            effects += shown
+        # The maker asks when its lease ends. The other node does not learn of that.
+        is_maker = new.outputs.maker == self._me
+        self._doubt(publication, publication.kept_at if is_maker else now + ASKING.first_ns)
+        return [_persist(publication), *effects, *_unpin(repeated)]
+
+    def _displace(
+        self, new: UnsettledOutputs, run: RunFiles, taken: set[PublishedFile]
+    ) -> list[Effect]:
+        """Stage the runs in doubt whose place `run` takes, since any of them may yet win."""
+        names = {file.name for file in run.files}
+        effects: list[Effect] = []
+        for doubt in self._doubts.values() if taken or new.key in self._doubts else ():
+            old = doubt.publication
+            if old.key != new.key and taken.isdisjoint(old.files):
+                continue
+            self._files.in_doubt.difference_update(old.files)
+            shown = self._shown(old)
+            files = tuple(OutputFile(file.name, file.cid, file.size) for file in shown)
+            other = self._files.other_holder(files[0].name) if files else None
+            staged = (*old.staged, RunFiles(old.listing, files, other, run.is_foreign))
+            doubt.publication = replace(old, files=(), listing=None, staged=staged)
+            effects += self._files.pin(files)
+            effects += [] if old.key == new.key else [_persist(doubt.publication)]
+            effects += [FileRemoved(file.name) for file in shown if file.name not in names]
+        return effects
+
+    def _show(
+        self, publication: UnsettledOutputs, run: RunFiles, now: Instant
+    ) -> tuple[UnsettledOutputs, list[Effect]]:
+        """Give a run's files their names, and return the record that has them, with the effects."""
+        copy: Literal[1, 2] = FIRST_COPY if publication.outputs.maker == self._me else SECOND_COPY
+        effects: list[Effect] = []
+        for file in run.files:
+            effects += self._files.put_output(file, copy, now, run.other, is_foreign=run.is_foreign)
+            self._router.blob_holders.add(file.cid, self._me)
+        files = tuple(filter(None, (self._files.get(file.name) for file in run.files)))
+        return replace(publication, files=files, listing=run.listing), effects
+
+    def _shown(self, publication: UnsettledOutputs) -> list[PublishedFile]:
+        """Return the files of a publication that have not been removed or replaced."""
+        return [file for file in publication.files if self._files.get(file.name) == file]
+
+    def _doubt(self, publication: UnsettledOutputs, ask_at: Instant) -> None:
+        self._doubts[publication.key] = _Doubt(publication, ask_at)
+        if not publication.was_delivered:
+            self._files.in_doubt.update(publication.files)
+        self._wake_by(ask_at)
+
+    def _take(self, key: OutputPage) -> UnsettledOutputs:
+        """Remove a publication from memory, and return it."""
+        if key in self._doubts:
+            publication = self._doubts.pop(key).publication
+            self._files.in_doubt.difference_update(publication.files)
+            return publication
+        pages = self._delivered[key[0].job].pages
+        if len(pages) == 1:
+            del self._delivered[key[0].job]
+        return pages.pop(key)
+
+    # --- questions ------------------------------------------------------------------------------
+
+    def ask_now(self, key: OutputPage, now: Instant) -> None:
+        """Begin to ask about a publication, if it is in doubt."""
+        if key in self._doubts:
+            self._doubt(self._doubts[key].publication, now)
+
+    def _wake_by(self, at: Instant) -> None:
+        self._ask_at = at if self._ask_at is None else min(self._ask_at, at)
+
+    def _questions(self) -> list[_Doubt | _Delivered]:
+        return [*self._doubts.values(), *self._delivered.values()]
+
+    def wake(self, now: Instant) -> list[Effect]:
+        """Ask about the publications that are due: the coordinator first, then all guardians."""
+        effects: list[Effect] = []
+        for due in [each for each in self._questions() if each.ask_at <= now]:
+            publication = due.publication
+            if publication.kept_at <= self._router.steady.earliest(now) and due.asked_count:
+                is_shown = bool(publication.files)  # A staged run wins only by an answer.
+                effects += self._apply(OutputsSettled(*publication.key, is_shown), now)
+                continue
+            asked = publication.guardians if due.asked_count else publication.guardians[:1]
+            effects += [self._send(node, AskDelivered(*publication.key), now) for node in asked]
+            arrives_at = min(self._gaps.arrival(node, now) or now for node in asked)
+            delay_ns = self._router.pace.stretch(ASKING.delay_ns(due.asked_count))
+            due.ask_at = max(now, arrives_at) + delay_ns
+            due.asked_count += 1
+        self._ask_at = min((each.ask_at for each in self._questions()), default=None)
+        return effects
+
+    # --- the second phase -----------------------------------------------------------------------
+
+    def on_answer(self, source: NodeId, answer: OutputsSettled, now: Instant) -> list[Effect]:
+        """Act on a guardian's answer, unless it is about a sink that has been replaced since."""
+        publication = self.get((answer.outputs, answer.page))
+        if publication is None or source not in publication.guardians:
+            return []
+        is_stale = answer.lost_sinks is not None and answer.lost_sinks < publication.lost_sinks
+        return [] if is_stale else self._apply(answer, now)
+
+    def _apply(self, answer: OutputsSettled, now: Instant) -> list[Effect]:
+        if (answer.outputs, answer.page) in self._doubts:
+            return self._settle(answer, now)
+        lost_sinks = answer.lost_sinks or 0
+        effects: list[Effect] = []
+        for publication in self.delivered(answer.outputs.job):
+            if publication.lost_sinks < lost_sinks:
+                self._doubt(replace(self._take(publication.key), lost_sinks=lost_sinks), now)
+            elif not answer.is_running:
+                effects.append(Persist(_row_key(self._take(publication.key)), None))
+        return effects
+
+    def _settle(self, answer: OutputsSettled, now: Instant) -> list[Effect]:
+        """End a doubt: give the delivered run's files to standing jobs, and withdraw any others."""
+        publication = self._take((answer.outputs, answer.page))
+        outputs = publication.outputs
+        unpinned = _unpin(publication.staged)
+        shown = self._shown(publication)
+        winner = _staged_winner(publication, answer.listing)
+        is_other = answer.listing is not None and publication.listing not in (None, answer.listing)
+        effects: list[Effect]
+        if answer.is_kept and winner:
+            publication, effects = self._promote(publication, winner, now)
+        elif answer.is_kept and not is_other:
+            is_new = outputs.maker == self._me and not publication.was_delivered
+            effects = [FileAdded(file) for file in shown if is_new]
+        else:
+            note = Note("outputs-withdrawn", {"job": outputs.job, "shard": outputs.shard})
+            removed = (FileRemoved(file.name) for file in shown)
+            return [Persist(_row_key(publication), None), *removed, *unpinned, note]
+        if not answer.is_running:
+            return [Persist(_row_key(publication), None), *effects, *unpinned]
+        lost_sinks = answer.lost_sinks or 0
+        publication = replace(publication, lost_sinks=lost_sinks, was_delivered=True, staged=())
+        ask_at = now + self._router.pace.stretch(ASKING.first_ns)
+        delivered = self._delivered.setdefault(outputs.job, _Delivered(ask_at))
+        delivered.pages[publication.key] = publication
+        self._wake_by(delivered.ask_at)
+        return [_persist(publication), *effects, *unpinned]
+
+    def _promote(
+        self, publication: UnsettledOutputs, run: RunFiles, now: Instant
+    ) -> tuple[UnsettledOutputs, list[Effect]]:
+        """Publish a staged run that has been delivered, as far as its files can still be kept."""
+        is_refused = self._is_refused(publication.key, run)
+        files = tuple(each for each in run.files if self._files.has_blob(each) and not is_refused)
+        names = {file.name for file in files}
+        before = {file for each in files if (file := self._files.get(each.name))}
+        unconfirmed = () if publication.was_delivered else publication.files
+        final = filter(self._files.is_final, before.difference(unconfirmed))
+        known = {(file.name, file.cid) for file in final}
+        effects = self._displace(
+            publication, replace(run, files=files), before & self._files.in_doubt
+        )
+        effects += [FileRemoved(f.name) for f in self._shown(publication) if f.name not in names]
+        lost = (file for file in run.files if file.name not in names)
+        effects += [Note("file-lost", {"name": file.name, "cid": file.cid}) for file in lost]
+        publication, shown = self._show(publication, replace(run, files=files), now)
+        added = (file for file in publication.files if (file.name, file.cid) not in known)
+        return publication, [*effects, *shown, *map(FileAdded, filter(self._files.is_final, added))]
+
+
+def _staged_winner(publication: UnsettledOutputs, listing: Cid | None) -> RunFiles | None:
+    """Return the staged run that has made a listing, or None if there is none.
+
+    Release 0.5.0 names no listings. The maker's latest run is then taken for the delivered one.
+    """
+    staged = publication.staged
+    if listing is not None and (exact := [run for run in staged if run.listing == listing]):
+        return exact[-1]
+    possible = [run for run in staged if run.files and None in (listing, run.listing)]
+    return possible[-1] if possible and not publication.files else None
+
+
+def _is_same(run: RunFiles, other: RunFiles) -> bool:
+    """Return whether two runs have made the same files."""
+    return run.listing == other.listing and (run.listing is not None or run.files == other.files)
+
+
+def _unpin(runs: Iterable[RunFiles]) -> list[Effect]:
+    return [BlobUnwanted(file.cid) for run in runs for file in run.files]
+
+
+def _persist(publication: UnsettledOutputs) -> Persist:
+    return Persist(_row_key(publication), msgspec.msgpack.encode(publication))
+
+
+def _row_key(publication: UnsettledOutputs) -> str:
+    outputs = publication.outputs
+    return f"{PUBLICATION_ROW}{outputs.job}/{outputs.shard}/{outputs.maker}/{publication.page}"

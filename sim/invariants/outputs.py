@@ -1,0 +1,140 @@
+"""The promise that the listings of a completed job are exactly the files that it has published."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+
+from meshd.core import FileRemoved, Note, Persist, ShardFinished
+from meshd.network.files.names import matches
+from meshd.network.files.published import FILE_ROW
+from meshd.network.files.table import file_rows
+from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.unsettled import PUBLICATION_ROW, UnsettledOutputs, publication_rows
+from protocols.files import FIRST_COPY, OutputFile, PublishedFile
+from protocols.types import Cid, JobId, NodeId
+from sim.engine.disk_loss import DiskLoss
+from sim.engine.host import Host
+from sim.engine.simulator import Simulator
+from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.liveness import living_hosts
+from sim.invariants.waivers import JobAmnesia, Waiver, waive
+from sim.outcomes.recorder import OutcomeRecorder, job_view
+
+_Content = tuple[str, Cid]
+"""The name of a file, and the CID of its content."""
+
+
+class PublishedOutputs(Invariant):
+    """Checks that each listed output is published once, and that no other output is.
+
+    A listed file may be missing only if each of its copies was removed by a user or a retention,
+    was reported as lost, or was on a disk that is lost. A withdrawal is no such reason.
+    """
+
+    triggers = (ShardFinished, Persist)
+
+    def __post_init__(self) -> None:
+        self._amnesia = JobAmnesia(self.reached)
+        self._listings: dict[Cid, tuple[OutputFile, ...]] = {}
+        self._cids: dict[tuple[NodeId, str], Cid] = {}
+        """The latest content that each node has given each name of an output."""
+        self._removed: defaultdict[_Content, set[NodeId]] = defaultdict(set)
+        """The nodes that have removed each output for a recorded reason."""
+        self._lost: defaultdict[_Content, set[NodeId]] = defaultdict(set)
+        """The nodes whose disks have lost each output."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        event = step.event
+        if type(event) is ShardFinished and event.output and event.to_publish:
+            self._listings[event.output] = event.to_publish
+        for effect in step.effects if self._listings else ():
+            if type(effect) is Note and effect.code == "file-lost":
+                content = (str(effect.fields["name"]), Cid(str(effect.fields["cid"])))
+                self._removed[content].add(host.id)
+            elif type(effect) is Persist and effect.key.startswith(FILE_ROW):
+                self._on_row(host, effect, step)
+
+    def _on_row(self, host: Host, row: Persist, step: Step) -> None:
+        name = row.key.removeprefix(FILE_ROW)
+        if row.value is not None:
+            if (file := file_rows.decode(row.value)).copy:
+                self._cids[host.id, name] = file.cid
+        elif (cid := self._cids.get((host.id, name))) and _is_removal(host, name, step):
+            self._removed[name, cid].add(host.id)
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        self._amnesia.record(loss)
+        self._record_loss(host.id, loss.rows)
+
+    def _record_loss(self, node: NodeId, rows: Mapping[str, bytes]) -> None:
+        files: list[PublishedFile | OutputFile] = []
+        for key, value in rows.items():
+            if key.startswith(FILE_ROW):
+                files.append(file_rows.decode(value))
+            elif key.startswith(PUBLICATION_ROW):
+                files += [f for run in publication_rows.decode(value).staged for f in run.files]
+        for file in files:
+            self._lost[file.name, file.cid].add(node)
+
+    def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
+        if not self._listings:
+            return
+        living = living_hosts(simulator)
+        ids = {host.id for host in living}
+        for host in (each for each in simulator.hosts.values() if each.id not in ids):
+            self._record_loss(host.id, host.rows)
+        for log in recorder.jobs.values():
+            view = job_view(living, log.job, log.node)
+            if view and view.row.spec.publish and view.row.status is JobStatus.COMPLETED:
+                self._check_job(view, living)
+                self.reached["the outputs of a job were published"] += 1
+
+    def _check_job(self, view: JobView, living: list[Host]) -> None:
+        """Compare a job's listings with the files, of which some may still await an answer."""
+        outputs = filter(None, (view.rows[shard].output for shard in view.result_shards))
+        listed = {(file.name, file.cid) for cid in outputs for file in self._listings.get(cid, ())}
+        prefix = f"{view.row.spec.publish}/{first_id(view)}/"
+        present: set[_Content] = set()
+        originals: set[str] = set()
+        for host in living:
+            unsettled = _unsettled(host, view.job, len(view.row.sinks))
+            doubted = {file for each in unsettled for file in each.files}
+            staged = (run for each in unsettled for run in each.staged)
+            present.update((file.name, file.cid) for run in staged for file in run.files)
+            files = [file for file in host.running.files.view() if file.name.startswith(prefix)]
+            present.update((file.name, file.cid) for file in files)
+            for file in (each for each in files if each not in doubted):
+                is_listed = (file.name, file.cid) in listed or self._amnesia.excuses(view.job)
+                require(is_listed, "a published output is in its job's listing", host.name, file)
+                if file.copy == FIRST_COPY:
+                    is_once = file.name not in originals or self._amnesia.excuses(view.job)
+                    require(is_once, "a published output appears once", host.name, file)
+                    originals.add(file.name)
+        copies = view.row.spec.publish_copies or 1
+        for content in sorted(listed - present):
+            removed = self._removed[content]
+            is_lost = len(removed | self._lost[content]) >= copies
+            is_fair = (
+                len(removed) >= copies
+                or waive(self.reached, Waiver.LOST_RESULTS, is_lost)
+                or self._amnesia.excuses(view.job)
+            )
+            require(is_fair, "a listed output is published", view.job, *content)
+
+
+def _unsettled(host: Host, job: JobId, lost_sinks: int) -> list[UnsettledOutputs]:
+    """Return the publications that are in doubt, or will be once the node hears of a new sink."""
+    unsettled = host.running.publications.unsettled
+    outdated = (each for each in unsettled.delivered(job) if each.lost_sinks < lost_sinks)
+    return [*unsettled.in_doubt(), *outdated]
+
+
+def _is_removal(host: Host, name: str, step: Step) -> bool:
+    """Return whether a user, a retention or a standing job may have removed a file in this step."""
+    if any(type(each) is Note and each.code == "outputs-withdrawn" for each in step.effects):
+        return False
+    orders = (duty.row.order for duty in host.running.standing_member.view())
+    is_consumed = any(order.removes_files and matches(order.pattern, name) for order in orders)
+    return step.event == FileRemoved(name) or bool(host.config.file_retention) or is_consumed
