@@ -171,7 +171,7 @@ class Scheduler:
         self.gaps = self.loads.gaps
         repairs = self._repairs = blobs.repairs if blobs else None
         self.damage = Damage(me, repairs)
-        self.replicator = JobReplicator(me, router, self.loads, self._coordinated)
+        self.replicator = JobReplicator(me, router, self.loads, self._coordinated, rng)
         self.coordinator = JobCoordinator(
             me,
             router,
