@@ -19,7 +19,7 @@ from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.liveness import living_hosts
-from sim.invariants.waivers import JobAmnesia, Waiver, waive
+from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import OutcomeRecorder, job_view
 
 _Content = tuple[str, Cid]
@@ -36,7 +36,8 @@ class PublishedOutputs(Invariant):
     triggers = (ShardFinished, Persist)
 
     def __post_init__(self) -> None:
-        self._amnesia = JobAmnesia(self.reached)
+        self._rolled_back: set[JobId] = set()
+        """The jobs of which a guardian has returned to an older state without knowing it."""
         self._listings: dict[Cid, tuple[OutputFile, ...]] = {}
         self._cids: dict[tuple[NodeId, str], Cid] = {}
         """The latest content that each node has given each name of an output."""
@@ -65,7 +66,7 @@ class PublishedOutputs(Invariant):
             self._removed[name, cid].add(host.id)
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
-        self._amnesia.record(loss)
+        self._rolled_back |= loss.stale_jobs
         self._record_loss(host.id, loss.rows)
 
     def _record_loss(self, node: NodeId, rows: Mapping[str, bytes]) -> None:
@@ -106,10 +107,10 @@ class PublishedOutputs(Invariant):
             files = [file for file in host.running.files.view() if file.name.startswith(prefix)]
             present.update((file.name, file.cid) for file in files)
             for file in (each for each in files if each not in doubted):
-                is_listed = (file.name, file.cid) in listed or self._amnesia.excuses(view.job)
+                is_listed = (file.name, file.cid) in listed or self._is_excused(view.job)
                 require(is_listed, "a published output is in its job's listing", host.name, file)
                 if file.copy == FIRST_COPY:
-                    is_once = file.name not in originals or self._amnesia.excuses(view.job)
+                    is_once = file.name not in originals or self._is_excused(view.job)
                     require(is_once, "a published output appears once", host.name, file)
                     originals.add(file.name)
         copies = view.row.spec.publish_copies or 1
@@ -119,9 +120,12 @@ class PublishedOutputs(Invariant):
             is_fair = (
                 len(removed) >= copies
                 or waive(self.reached, Waiver.LOST_RESULTS, is_lost)
-                or self._amnesia.excuses(view.job)
+                or self._is_excused(view.job)
             )
             require(is_fair, "a listed output is published", view.job, *content)
+
+    def _is_excused(self, job: JobId) -> bool:
+        return waive(self.reached, Waiver.RESTORED_JOB, job in self._rolled_back)
 
 
 def _unsettled(host: Host, job: JobId, lost_sinks: int) -> list[UnsettledOutputs]:

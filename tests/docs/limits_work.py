@@ -74,6 +74,12 @@ JOBS = (
         "",
         "queue-full",
     ),
+    Limit(
+        "undelivered runs of one shard that a node keeps without names",
+        "meshd.scheduler.jobs:STAGED_RUNS_MAX",
+        "",
+        "files-full",
+    ),
     Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
     Limit(
         "fetched blobs whose traffic a node remembers until a job is charged for it",

@@ -1,4 +1,4 @@
-"""What users and holders are told about a job rests on committed rows, whenever a partition falls."""
+"""What users and holders are told about a job rests on committed rows."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def assert_listed_is_published(world: World, job: JobId, copies: int = 1) -> Non
 
 
 def cut_off_coordinator(at_ms: int, *, pause: bool, copies: int = 1, lasts_s: int = 25) -> None:
-    """Cut off a job's coordinator and sink, which may then hear of its successor before any rows."""
+    """Cut off a job's coordinator and sink. With `pause`, its successor is down afterwards."""
     world = triangle(*(("ad", "bd", "ce") if copies > 1 else ()))
     keys = {"guardians": 3, "publish": "out", "publish_copies": copies, "varying": True}
     job = submit_job(
@@ -99,10 +99,14 @@ def test_a_node_that_runs_a_shard_again_keeps_the_run_in_the_listing(
     with monkeypatch.context() as losing:
         losing.setattr(Sink, "_stored", lambda *_: Note("reply-lost"))
         for _ in range(2):
-            world.run_for(15 * SECOND)
+            before = world.node("b").files.view()
+            world.run_while(
+                lambda old=before: world.node("b").files.view() == old, world.now + 2 * MINUTE
+            )
+            world.run_for(SECOND)
             world.kill("b")
             world.restart("b")
-        world.run_for(SECOND // 2)
+            world.run_for(SECOND // 2)
         assert len(world.node("b").publications.view()[0].staged) == 1
     world.run_for(2 * MINUTE)
     if staged_max == 1:
