@@ -54,6 +54,7 @@ from sim.history.jobs import ENDS
 from sim.history.log import HistoryLog
 from sim.history.operations import DISK_LOSSES
 from sim.invariants.invariant import Violation
+from sim.invariants.waivers import Waiver, waive
 from sim.scenario.actions import Action, FaultAction, Heal, Recover
 from sim.scenario.node_selection import as_names
 from sim.world import World
@@ -117,7 +118,14 @@ class HistoryClients:
         self._requests.abandon()
         self._jobs.final_reads()
         self._letters.final_reads()
-        if self._world.checker and (anomalies := check_history(self._log.entries)):
+        checker = self._world.checker
+        if checker is None:
+            return
+
+        def counted(name: str, applies: bool) -> bool:
+            return waive(checker.reached, Waiver(name), applies)
+
+        if anomalies := check_history(self._log.entries, counted):
             raise Violation(str(anomalies[0]))
 
     def _on_request(self, host: Host, event: Event) -> None:

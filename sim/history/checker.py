@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from sim.history.applications import check_models, check_streams
 from sim.history.entries import History
-from sim.history.jobs import check_jobs
+from sim.history.jobs import Waive, check_jobs
 from sim.history.letters import check_letters
 from sim.history.operations import Anomaly, Operations
 
 
-def check_history(history: History) -> list[Anomaly]:
+def check_history(history: History, waive: Waive = lambda name, applies: applies) -> list[Anomaly]:
     """Return every way in which a history breaks a promise, given the faults that it lists.
 
     Promises that something happens eventually are checked against the final reads. A history
     without any is checked for safety only.
+
+    Args:
+        waive: Is asked about each anomaly that a lost disk may excuse, and can count them.
     """
     operations = Operations.from_history(history)
-    checks = (check_jobs, check_letters, check_streams, check_models)
-    return [anomaly for check in checks for anomaly in check(operations)]
+    jobs = check_jobs(operations, waive)
+    checks = (check_letters, check_streams, check_models)
+    return [*jobs, *(anomaly for check in checks for anomaly in check(operations))]

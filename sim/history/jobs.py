@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from protocols.types import SECOND
@@ -32,16 +32,19 @@ ENDS = ("completed", "failed", "cancelled")
 IN_TRANSIT_NS = 35 * SECOND
 """Time after which a sink stores no more results that were announced before it lost its disk."""
 
+Waive = Callable[[str, bool], bool]
+"""A function that takes a waiver's name and whether it applies, and returns if it is granted."""
 
-def check_jobs(operations: Operations) -> Iterator[Anomaly]:
-    """Yield the anomalies among a history's jobs."""
+
+def check_jobs(operations: Operations, waive: Waive) -> Iterator[Anomaly]:
+    """Yield the anomalies among a history's jobs that are not waived."""
     reads = grouped(operations.all(ReadJob), lambda value: value.job)
     results = grouped(operations.ok(ReadResults), lambda value: value.job)
     guardians = grouped(operations.ok(ReadGuardians), lambda value: value.job)
     cancels = grouped(operations.all(CancelJob), lambda value: value.job)
     for name, submits in grouped(operations.all(StartJob), lambda value: value.job).items():
         job = _Job(operations, submits, reads[name], results[name], guardians[name], cancels[name])
-        yield from job.anomalies()
+        yield from job.anomalies(waive)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +62,7 @@ class _Job:
     def name(self) -> str:
         return self.submits[0].value.job
 
-    def anomalies(self) -> Iterator[Anomaly]:
+    def anomalies(self, waive: Waive) -> Iterator[Anomaly]:
         yield from self._changed_results()
         for read in self.results:
             yield from self._wrong_results(read, self.submits)
@@ -68,8 +71,9 @@ class _Job:
             if submit.value.durable and 2 * disks <= submit.value.guardians_wanted:
                 what = f"job {self.name} was called durable with {disks} of its guardians"
                 yield anomaly(KEPT, what, submit)
+            if submit.is_ok:
+                yield from self._second_end(submit, waive)
             if submit.is_ok and self._must_survive(submit):
-                yield from self._second_end(submit)
                 yield from self._outcome(submit)
 
     def _must_survive(self, submit: Operation[StartJob]) -> bool:
@@ -95,17 +99,13 @@ class _Job:
 
     # --- a stop is final ------------------------------------------------------------------------
 
-    def _second_end(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+    def _second_end(self, submit: Operation[StartJob], waive: Waive) -> Iterator[Anomaly]:
         """Find a read that contradicts the first report that a job has ended."""
-        guardians = {node for read in self.guardians for node in read.value.guardians}
-        restored = self.operations.struck(["rollback"], submit.begin)
-        if restored & guardians.union(submit.value.guardians):
-            return  # A guardian with an older state may elect a leader that lacks the end.
-        reads = [read for read in self._reads_of(submit) if read.node not in restored]
+        reads = self._reads_of(submit)
         told = [(read.value.status, read) for read in reads if read.value.status in ENDS]
         ends: list[tuple[str, Operation[ReadJob | CancelJob]]] = [*told]
         for cancel in self.cancels:
-            is_own = cancel.value.attempt == submit.value.attempt and cancel.node not in restored
+            is_own = cancel.value.attempt == submit.value.attempt
             if cancel.is_ok and is_own and not self._is_shared:
                 ends.append(("cancelled", cancel))
         if not ends:
@@ -113,10 +113,39 @@ class _Job:
         status, first = min(ends, key=lambda end: end[1].end)
         for read in reads:
             must_know = read.begin > first.end and (read.final or read.node == first.node)
-            if read.value.status != status and (must_know or read.value.status in ENDS):
+            if read.value.status == status or not (must_know or read.value.status in ENDS):
+                continue
+            is_restored = self._was_rolled_back(submit, first, read)
+            if waive("restored-job", is_restored):
+                continue
+            if not waive("lost-majority", self._may_have_lost_end(submit, read)):
                 what = f"job {self.name} was {status}, but {read.node} says {read.value.status}"
                 yield anomaly(STOP_IS_FINAL, what, first, read)
                 return
+
+    def _was_rolled_back(
+        self, submit: Operation[StartJob], *reports: Operation[ReadJob | CancelJob]
+    ) -> bool:
+        """Return whether a guardian went back to an older state of the job before some reports.
+
+        A backup from before the job counts as an empty disk, and so does a declared restore.
+        """
+        guardians = {node for read in self.guardians for node in read.value.guardians}
+        guardians.update(submit.value.guardians, (each.node for each in (submit, *reports)))
+        until = max(report.end for report in reports)
+        since = self.submits[0].begin
+        struck = self.operations.struck
+        older = struck(["backup"], before=since) - struck(["backup"], since, until)
+        return bool((guardians - older) & struck(["rollback"], since, until))
+
+    def _may_have_lost_end(self, submit: Operation[StartJob], read: Operation[ReadJob]) -> bool:
+        """Return whether a lost majority explains a read that contradicts a job's end.
+
+        The survivors may never learn of the end. Only a new submission can reach another one.
+        """
+        same = (each for each in self.submits if each.value.attempt == submit.value.attempt)
+        is_repeated = sum(each.type != "fail" for each in same) > 1
+        return not self._must_survive(submit) and (is_repeated or read.value.status not in ENDS)
 
     @property
     def _is_shared(self) -> bool:

@@ -33,18 +33,27 @@ from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
-from meshd.scheduler.jobs.states import RESULT_ROW
+from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
 from meshd.scheduler.standing import member
 from meshd.scheduler.standing.duty import ORDER_ROW
-from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, STANDING_JOB_ROW, StandingRow
+from meshd.scheduler.standing.origin_rows import (
+    COLLECTED_ROW,
+    STANDING_JOB_ROW,
+    CollectedResult,
+    StandingRow,
+)
 from protocols.files import PublishedFile
-from protocols.types import SECOND, Duration, Instant, JobId
+from protocols.types import SECOND, Cid, Duration, Instant, JobId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.waivers import Waiver, waive
 
 KEPT_ROWS = (FILE_ROW, LETTER_ROW, MAIL_ROW, RESULT_ROW, ORDER_ROW, STANDING_JOB_ROW, COLLECTED_ROW)
 """The key prefixes of the rows that hold users' data."""
+
+RESULT_ROWS = (RESULT_ROW, COLLECTED_ROW)
+"""The key prefixes of the results of ordinary jobs and of standing jobs."""
 
 ONLY_WHEN_DUE = "nothing is deleted without a request, or before it is due"
 """The name of the invariant."""
@@ -109,6 +118,31 @@ class Holdings:
     """The disk space of `files`."""
     released: dict[str, int] = field(default_factory=dict)
     """The number of the last result of each standing job whose blobs have been released."""
+    results: dict[str, dict[Cid, int]] = field(default_factory=dict)
+    """The size of each blob of each stored result, by the key of its row."""
+    undated: set[str] = field(default_factory=set)
+    """The keys of the rows that a backup has brought back, whose ages are unknown."""
+
+    def set_result(self, host: Host, key: str, value: bytes) -> None:
+        if key.startswith(RESULT_ROW):
+            cids = result_rows.decode(value).cids
+        else:
+            cids = msgpack.decode(value, type=CollectedResult).outcome.cids
+        self.results[key] = {cid: host.blobs.size(cid) or 0 for cid in cids}
+
+    def results_bytes(self, host: Host, key: str) -> int:
+        """Return the size of the results that count against one limit with the result at `key`.
+
+        Those are the results of all ordinary jobs, or of one standing job from this result on.
+        """
+        if key.startswith(RESULT_ROW):
+            keys = [each for each in self.results if each.startswith(RESULT_ROW)]
+        else:
+            job, _, first = key.rpartition("/")
+            own = (each for each in self.results if each.rpartition("/")[0] == job)
+            keys = [each for each in own if int(each.rpartition("/")[2]) >= int(first)]
+        blobs = (blob for each in keys for blob in self.results[each].items())
+        return sum(size or host.blobs.size(cid) or 0 for cid, size in blobs)
 
     def set_file(self, key: str, value: bytes | None) -> None:
         before = self.files.pop(key, None)
@@ -142,14 +176,17 @@ class DataKeeping(Invariant):
         now = held.clock.read(step)
         match step.event:
             case Started(rows=rows):
-                _restore(held, dict(rows))
+                _restore(host, held, dict(rows))
             case JobSubmitted(job=job, strict_ns=strict_ns) if not strict_ns:
                 self._user_jobs.add(job)
             case LetterPosted(letter=letter, lifetime_ns=lifetime_ns):
                 held.lifetimes[LETTER_ROW + letter] = lifetime_ns
-        for row in step.effects:
-            if type(row) is not Persist or not row.key.startswith(KEPT_ROWS):
-                continue
+        kept = [r for r in step.effects if type(r) is Persist and r.key.startswith(KEPT_ROWS)]
+        results = {row.key: row.value for row in kept if row.key.startswith(RESULT_ROWS)}
+        for key, value in results.items():
+            if value is not None:
+                held.set_result(host, key, value)
+        for row in kept:
             if row.value is None:
                 self._check_deletion(host, row.key, step, now)
                 held.born.pop(row.key, None)
@@ -160,10 +197,13 @@ class DataKeeping(Invariant):
                 self._check_release(host, row, step, now)
             if row.value is not None and (row.key not in host.rows or row.key in held.files):
                 held.born.setdefault(row.key, now)
+        for key in (key for key, value in results.items() if value is None):
+            held.results.pop(key, None)  # A job's results go together, so they count until here.
+            held.undated.discard(key)
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         """Forget all ages. A backup has an older clock, and files whose blobs may be gone."""
-        self._holdings.pop(host.index, None)
+        self._holdings[host.index] = Holdings(undated=set(host.rows))
 
     def _check_deletion(self, host: Host, key: str, step: Step, now: Instant) -> None:
         held = self._holdings[host.index]
@@ -231,8 +271,14 @@ class DataKeeping(Invariant):
             require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
 
     def _is_beyond(self, host: Host, retention: Retention, key: str, now: Instant) -> bool:
-        is_old = self._holdings[host.index].has_aged(key, retention.age_ns, now)
-        is_due = is_old or retention.size_bytes > 0
+        """Return whether a result is older than a retention allows, or the results are larger."""
+        held = self._holdings[host.index]
+        is_old = held.has_aged(key, retention.age_ns, now)
+        is_due = (
+            (is_old and key not in held.undated)
+            or (retention.size_bytes > 0 and held.results_bytes(host, key) > retention.size_bytes)
+            or waive(self.reached, Waiver.LOST_RESULTS, is_old)
+        )
         self.reached["a retention deleted a result"] += is_due
         return is_due
 
@@ -246,12 +292,15 @@ def _may_drop_letter(held: Holdings, key: str, step: Step, now: Instant) -> bool
     return bool(codes) and (has_expired or held.clock.is_believed(step.now))
 
 
-def _restore(held: Holdings, rows: dict[str, bytes]) -> None:
+def _restore(host: Host, held: Holdings, rows: dict[str, bytes]) -> None:
     """Bring a host's records in line with its disk, which may lack the last commits."""
     for key in [key for key in held.files if key not in rows]:
         held.set_file(key, None)
+    held.results = {}
     for key, value in rows.items():
-        if key.startswith(FILE_ROW):
+        if key.startswith(RESULT_ROWS):
+            held.set_result(host, key, value)
+        elif key.startswith(FILE_ROW):
             held.set_file(key, value)
         elif key.startswith(STANDING_JOB_ROW):
             name = key.removeprefix(STANDING_JOB_ROW)

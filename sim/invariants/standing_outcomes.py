@@ -11,7 +11,13 @@ from meshd.core.storage import DAMAGED
 from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW, STORE_SHARE_MAX
 from meshd.scheduler.standing.duty import TASK_ROW, TaskRow
-from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult, StandingJob
+from meshd.scheduler.standing.origin_rows import (
+    COLLECTED_ROW,
+    STANDING_JOB_ROW,
+    CollectedResult,
+    StandingJob,
+    StandingRow,
+)
 from meshd.scheduler.standing.tasks import DAMAGES_MAX
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, NodeId
@@ -45,6 +51,10 @@ class StandingOutcomes(Invariant):
         """The nodes whose disks have been wiped or restored."""
         self._programs: defaultdict[tuple[NodeId, str], dict[int, JobSpec]] = defaultdict(dict)
         """The program of each version of each standing job, by origin and name."""
+        self._forgotten: defaultdict[tuple[NodeId, str, int], list[JobSpec]] = defaultdict(list)
+        """The programs of the versions that an origin's disk has lost, and may number again."""
+        self._bare: set[tuple[NodeId, Cid]] = set()
+        """The blobs of results that a backup lists, and that their origin had deleted since."""
 
     def after_event(self, host: Host, step: Step) -> None:
         self._hosts[host.id] = host
@@ -62,6 +72,17 @@ class StandingOutcomes(Invariant):
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._forgetful.add(host.id)
+        for key in (key for key in loss.rows if key.startswith(STANDING_JOB_ROW)):
+            name = key.removeprefix(STANDING_JOB_ROW)
+            programs = self._programs[host.id, name]
+            row = msgpack.decode(host.rows[key], type=StandingRow) if key in host.rows else None
+            for version in (each for each in programs if not row or each > row.order.version):
+                self._forgotten[host.id, name, version].append(programs[version])
+        for key, value in host.rows.items():
+            if key.startswith(COLLECTED_ROW):
+                result = msgpack.decode(value, type=CollectedResult)
+                gone = (cid for cid in result.outcome.cids if host.blobs.size(cid) is None)
+                self._bare.update((host.id, cid) for cid in gone)
 
     def _check_code(self, origin: Host, result: CollectedResult) -> None:
         member = self._hosts.get(result.node)
@@ -127,16 +148,27 @@ class StandingOutcomes(Invariant):
         for result in job.results.values():
             outcome = result.outcome
             spec = self._programs[origin.id, job.name].get(outcome.version)
-            if outcome.code != "ok" or spec is None or origin.id in self._forgetful:
+            if outcome.code != "ok" or spec is None:
                 continue
-            is_right = outcome.output == expected_file_output(
-                spec, outcome.input, is_urgent=outcome.urgent
-            ) or waive(self.reached, Waiver.UNVERIFIED_RESULT, outcome.task in falsified)
+            forgotten = self._forgotten[origin.id, job.name, outcome.version]
+            is_older = any(_is_output_of(each, result) for each in forgotten)
+            is_right = (
+                _is_output_of(spec, result)
+                or waive(self.reached, Waiver.UNVERIFIED_RESULT, outcome.task in falsified)
+                or waive(self.reached, Waiver.LOST_RESULTS, is_older)
+            )
             require(is_right, "a file's result is that of the version which it names", result)
             if result.number > job.row.released:
                 store = origin.blobs
-                is_kept = all(store.size(c) is not None or store.is_lost(c) for c in outcome.cids)
+                gone = [c for c in outcome.cids if store.size(c) is None and not store.is_lost(c)]
+                is_bare = all((origin.id, cid) in self._bare for cid in gone)
+                is_kept = not gone or waive(self.reached, Waiver.LOST_RESULTS, is_bare)
                 require(is_kept, "a standing job's result stays at its origin", result)
+
+
+def _is_output_of(spec: JobSpec, result: CollectedResult) -> bool:
+    outcome = result.outcome
+    return outcome.output == expected_file_output(spec, outcome.input, is_urgent=outcome.urgent)
 
 
 def _check_taken(host: Host, published: FilePublished, step: Step) -> None:

@@ -201,6 +201,22 @@ def test_only_a_restored_guardian_may_undo_a_cancellation():
     assert broken(*cancelled, fault("rollback", "c"), DONE, AT_SINK) == []
 
 
+def test_a_rollback_excuses_only_what_its_backup_can_have_caused():
+    cancelled = (SUBMIT, ("a", CancelJob("j")))
+    backup = fault("backup", "c")
+    rollback = fault("rollback", "c")
+    assert broken(SUBMIT, backup, cancelled[1], rollback, DONE, AT_SINK) == []
+    assert broken(backup, *cancelled, rollback, DONE, AT_SINK) == [STOP_IS_FINAL]
+    assert broken(*cancelled, DONE, AT_SINK, rollback) == [STOP_IS_FINAL]
+    assert broken(*cancelled, fault("restore-backup", "c"), DONE, AT_SINK) == [STOP_IS_FINAL]
+
+
+def test_a_lost_majority_may_hide_an_end_but_never_change_it():
+    lost = (SUBMIT, ("a", CancelJob("j")), fault("wipe", "a"), fault("wipe", "c"))
+    assert broken(*lost, ("b", RUNNING, "final")) == []
+    assert broken(*lost, ("b", COMPLETED, "final")) == [STOP_IS_FINAL]
+
+
 def test_a_guardian_may_learn_of_a_cancellation_late():
     assert broken(SUBMIT, ("a", CancelJob("j")), ("c", RUNNING), ("c", CANCELLED, "final")) == []
 
