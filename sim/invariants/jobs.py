@@ -170,6 +170,8 @@ class LeaseSafety(Invariant):
         for name in step.work.dropped:  # The job has a new leader, or has been forgotten.
             seen.pop(name, None)
         for name, job in step.work.jobs.items():
+            if job.row.is_restored:  # This is no final status: the guardians' record replaces it.
+                continue
             if job.split is not None:  # `ChildResults` checks it
                 self.reached["a job was split into child jobs"] += bool(job.split.children)
                 continue

@@ -32,6 +32,9 @@ def diagnose_job(
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
+    if view.row.is_restored:
+        cause = "this node was restored from a backup, and no guardian has reported on the job"
+        return f"{cause}; wait for one, or run the job again with `meshd job retry`"
     messages = (row.message for row in view.rows if row.code == view.row.code and row.message)
     if view.row.code and (message := next(messages, "")):
         return message

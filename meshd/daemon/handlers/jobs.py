@@ -282,7 +282,7 @@ class JobsApi:
                 "not-leading" if another node must retry it, "other-operator" if the job is not
                 this operator's, or an error of `submit`.
         """
-        view = self._find(job)
+        view = await self._find_after_inquiry(job)
         name = given_id(view)
         if error := operator_refusal(self._context, view, "retry"):
             raise error
@@ -290,7 +290,7 @@ class JobsApi:
         attempt = next_attempt_id(view)
         is_spoilt = view.row.status is JobStatus.COMPLETED and view.sink == self._context.me
         is_spoilt = is_spoilt and bool(self._scheduler.sink.damaged_shards(first_id(view)))
-        if view.row.status not in RETRYABLE and not is_spoilt:
+        if view.row.status not in RETRYABLE and not view.row.is_restored and not is_spoilt:
             message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
             raise MeshError("not-retryable", message)
         if is_void(view):
@@ -331,6 +331,9 @@ class JobsApi:
             raise error
         if view.row.status is not JobStatus.RUNNING:
             raise MeshError("not-running", f"{name} has already ended: it {_ended(view)}")
+        if view.job in self._scheduler.led_elsewhere:
+            message = f"{name} is led by {self._other_leader(view)}, and this restored node"
+            raise MeshError("not-leading", f"{message} does not guard it; cancel it there")
         with trio.move_on_after(ANSWER_S):
             while not self._is_over(view.job):  # The request is repeated for a new leader.
                 await self._driver.submit(JobCancelled(view.job, current_submitter.get().user))
@@ -352,6 +355,8 @@ class JobsApi:
 
     def _other_leader(self, view: JobView) -> str | None:
         """Name the node that leads a job, or return None if this node coordinates it."""
+        if view.job in self._scheduler.led_elsewhere:
+            return self._names.name_of(self._scheduler.led_elsewhere[view.job][1])
         if view.job in self._scheduler.coordinator.store.jobs:
             return None
         leader = self._guardians(view)[0]
@@ -609,6 +614,13 @@ class JobsApi:
 
     def _find(self, job: str) -> JobView:
         return find_job(self._context, job)
+
+    async def _find_after_inquiry(self, job: str) -> JobView:
+        """Find a job, once a restored node has given the others some time to report on it."""
+        first = first_id(self._find(job))
+        if self._scheduler.is_inquiring(first):
+            await self._driver.wait_until(lambda: not self._scheduler.is_inquiring(first), ANSWER_S)
+        return self._find(job)
 
     def _latest(self, identity: JobId) -> JobView:
         """Return the latest attempt at a known job, without `_find`'s search through all jobs."""

@@ -263,7 +263,7 @@ class JobCoordinator:
         is_spoilt = bool(damaged) and view.row.status is JobStatus.COMPLETED
         if (
             name is None
-            or not (view.row.status in attempts.RETRYABLE or is_spoilt)
+            or not (view.row.status in attempts.RETRYABLE or view.row.is_restored or is_spoilt)
             or is_void(view)
         ):
             return []
@@ -581,6 +581,8 @@ class JobCoordinator:
                     ReportJob(job.name, "refused", code=JOB_EXISTS),
                 ]
             case LostLeadership():
+                if job.has_ended and self._replicator and not self._replicator.find(job.name):
+                    return []  # A restored node has no other record of the job.
                 self.broker.cancel(job.name)
                 self.queue.remove(job, now)
                 for number, held in job.rows_held():

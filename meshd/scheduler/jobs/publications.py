@@ -428,7 +428,8 @@ class Publications:
         A coordinator marks a shard as delivered only after the commit, unlike a replica.
         """
         outputs = question.outputs
-        if job := self._scheduler.coordinator.store.jobs.get(outputs.job):
+        job = self._scheduler.coordinator.store.jobs.get(outputs.job)
+        if job and not job.row.is_restored:
             record = job.row
             numbers = job.copies[outputs.shard] if outputs.shard < len(job.copies) else []
             rows = [job.shards[number] for number in numbers]

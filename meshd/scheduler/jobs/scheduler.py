@@ -193,6 +193,9 @@ class Scheduler:
         """The part that hosts child jobs, or None outside a lattice."""
         self._messenger = JobMessenger(me, "y", router.pace)
         self._handlers = self._message_handlers()
+        self.led_elsewhere: dict[JobId, tuple[JobView, NodeId]] = {}
+        """The restored jobs that run without this node, each with its leader (see `recovery`)."""
+        self.is_inquiring: Callable[[JobId], bool] = lambda job: False
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""
 
@@ -279,6 +282,8 @@ class Scheduler:
 
     def find(self, job: JobId) -> JobView | None:
         """Return a snapshot of a job from the coordinator or else from a replica, or None."""
+        if job in self.led_elsewhere:
+            return self.led_elsewhere[job][0]
         return self.coordinator.find(job) or self.replicator.find(job)
 
     def latest_attempt(self, job: JobId) -> JobView | None:
@@ -353,6 +358,8 @@ class Scheduler:
         return None
 
     def _row_of(self, job: JobId) -> JobRow | None:
+        if job in self.led_elsewhere:
+            return self.led_elsewhere[job][0].row
         known = self._coordinated(job) or self.replicator.find(job)
         return None if known is None else known.row
 

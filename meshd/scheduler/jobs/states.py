@@ -37,6 +37,9 @@ SHARD_ROW = "shard/"
 RESULT_ROW = "result/"
 """Prefix of the storage key of a `ResultRow`. The job id and the shard number follow it."""
 
+RESTORED = "restored"
+"""The code of a job whose status is "unknown" because its node was restored from a backup."""
+
 TALLY_LIMIT = 1 << 62
 """Highest value of a counter in a shard's row."""
 
@@ -94,7 +97,7 @@ class JobStatus(StrEnum):
     FAILED = "failed"
     CANCELLED = "cancelled"
     UNKNOWN = "unknown"
-    """The job's Raft group lost its quorum, so the outcome of the job cannot be determined."""
+    """The outcome cannot be determined, because the quorum was lost or this node was restored."""
 
 
 class JobRow(LastFieldOptional, frozen=True):
@@ -132,6 +135,11 @@ class JobRow(LastFieldOptional, frozen=True):
     """The operator to which the job belongs (see `ownership`), or None if none was recorded."""
     cancelled_by: Requester | None = None
     """The party that has cancelled the job, or None if no user is known to have done so."""
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the job's state is unknown because its node was restored from a backup."""
+        return self.status is JobStatus.UNKNOWN and self.code == RESTORED
 
     @property
     def deadline(self) -> Instant:

@@ -130,6 +130,8 @@ class JobStore:
 
     def _ended_like(self, job: ActiveJob) -> dict[JobId, None]:
         workers, others = self._ended
+        if job.row.is_restored:  # It waits for its guardians or a retry, and is never evicted.
+            return {}
         return workers if job.row.spec.piped else others
 
     def forget_oldest(self) -> list[Effect]:
