@@ -49,6 +49,8 @@ SECTIONS = {
         "status.events",
         "doctor.doctor",
         "disk.disk",
+        "backup.backup",
+        "backup.restore",
     ),
     "Join a mesh": (
         "connect.connect",

@@ -78,10 +78,21 @@ def status(home: Home = None, json: Json = False) -> None:
                 f"{answer['store']}; blobs {format_bytes(answer['blob_bytes'])} of "
                 f"{format_bytes(answer['blob_bytes_max'])}; {answer['held_packets']} packets held",
             ),
+            *_restored(answer),
             *([("recording", _recording(recording))] if recording else []),
         ]
     )
     _print_problems(answer)
+
+
+def _restored(answer: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return a row about the latest restore of the home, if there was one."""
+    record = answer.get("restored")  # Releases up to 0.5.0 do not report it.
+    if not record:
+        return []
+    made = record["backup_at"]
+    source = f"a backup of {made}" if made else "a copy declared with --restored"
+    return [("restored", f"at {record['at']}, from {source}")]
 
 
 def _print_problems(answer: dict[str, Any]) -> None:

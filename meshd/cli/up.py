@@ -35,10 +35,11 @@ from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
 from meshd.host.adapters.disk_space import check_space
 from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.lost_store import STORE, check_is_home, set_store_aside
 from meshd.host.adapters.processes import processor_seconds
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from meshd.host.config import JOIN_VARIABLE, LISTS, Config, load_config, read_settings
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 
 STALL_S = 30.0
 """Seconds for which `meshd down` waits for a daemon that neither exits nor uses the CPU."""
@@ -172,6 +173,15 @@ NewStoreFlag = Annotated[
         "renamed, and its letters and jobs are not loaded.",
     ),
 ]
+RestoredFlag = Annotated[
+    bool,
+    typer.Option(
+        "--restored",
+        help="Declare that the home was put back from an older copy, such as a disk snapshot, so "
+        "that the node rejoins safely. It applies to this start only. `meshd restore` does this "
+        "itself.",
+    ),
+]
 DetachFlag = Annotated[
     bool,
     typer.Option(
@@ -209,6 +219,7 @@ def up(
     join: JoinFlag = None,
     wait_for_clock: WaitFlag = False,
     new_store: NewStoreFlag = False,
+    restored: RestoredFlag = False,
     detach: DetachFlag = False,
     home: Home = None,
     json: Json = False,
@@ -216,6 +227,13 @@ def up(
 ) -> None:
     """Start a daemon, which runs until Ctrl-C or `meshd down`."""
     flags = _flags(settings)
+    check_is_home(home_folder(home))
+    if restored and new_store:
+        raise InputError("usage", "--new-store discards the store that --restored keeps; give one")
+    if restored:
+        from meshd.cli.backup import declare_home_restored
+
+        declare_home_restored(home_folder(home), flags)
     if join is None:
         return _start(home, flags, wait_for_clock, new_store, detach, json)
     given = {
@@ -283,7 +301,6 @@ def _renew_store(home: Path) -> None:
     """Move the daemon's database aside and create an empty one, for `--new-store`."""
     from meshd.host.adapters.home_age import mark_if_new
     from meshd.host.adapters.home_lock import HomeLock
-    from meshd.host.adapters.lost_store import STORE, set_store_aside
     from meshd.host.adapters.store import Store
 
     with HomeLock(home), closing(Store(home / STORE)) as store:

@@ -70,7 +70,7 @@ from meshd.host.adapters.identity import Identity, SignatureCache, load_or_creat
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
 from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
 from meshd.host.adapters.libp2p.stream import LinkLimits
-from meshd.host.adapters.lost_store import STORE, check_store_exists
+from meshd.host.adapters.lost_store import STORE, check_store_exists, mark_store_used
 from meshd.host.adapters.machine_memory import usable_memory_bytes
 from meshd.host.adapters.packet_auth import PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
@@ -450,6 +450,8 @@ class Daemon:
             if self.shared.records_passes and self.site:
                 api.passes.watch.start(nursery, is_saved=self.shared.standalone)
             await nursery.start(self.driver.run, self._ports(), self.addresses)
+            if self.store.transactions:
+                mark_store_used(self.home)
             await api.elements.versions.refresh()  # the first plan needs the stored versions
             nursery.start_soon(api.elements.versions.run)
             nursery.start_soon(follow_sky_rules, self.context)

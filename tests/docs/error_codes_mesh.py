@@ -97,7 +97,20 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "store-lost": (
             "`store.db` is missing or empty, although this home had one before.",
-            "Restore it from a backup, or run `meshd up --new-store`.",
+            "Run `meshd restore`, or `meshd up --new-store`. A copy of a running store is "
+            "incomplete without its logs, `store.db-wal` and `store.db-shm`.",
+        ),
+        "bad-backup": (
+            "The folder is no backup, or a file of it is missing, truncated or altered.",
+            "Copy the backup again, or use another one. The home is unchanged.",
+        ),
+        "target-exists": (
+            "A backup or a restore would overwrite something.",
+            "Name a new folder. `--force` replaces a home, or an earlier backup of the same node.",
+        ),
+        "copy-failed": (
+            "A backup or a restore cannot read or write a file, or cannot keep up with the daemon.",
+            "Check the paths, their permissions and both disks, and try again.",
         ),
         "store-failed": (
             "A write to the disk failed, or a blob cannot be read at present.",

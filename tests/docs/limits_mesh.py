@@ -100,6 +100,12 @@ BLOBS = (
         "blob-too-large",
     ),
     Limit("blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"),
+    Limit(
+        "rounds in which a backup copies new blobs",
+        "meshd.host.backup:COPY_ROUNDS_MAX",
+        "",
+        "copy-failed",
+    ),
     Limit("published files of one node", "meshd.network.files:PUBLISHED_MAX", "", "files-full"),
     Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
     Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),

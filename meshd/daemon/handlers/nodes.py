@@ -23,16 +23,19 @@ from meshd.daemon.api.schema import (
     PlanSummary,
     RecordingStatus,
 )
+from meshd.daemon.api.schema.daemon import RestoreRecord
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import runnable_kinds, sandbox_status
+from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind
 from meshd.daemon.sky_rules import describe_rules
 from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
+from meshd.host.backup.home_files import RESTORED
 from meshd.network.forwarding.neighbours import Neighbour
 from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.timescale import format_time
@@ -61,6 +64,8 @@ class NodesApi:
         self._names = context.names
         self._links = links
         self._events = events
+        record = SavedFile(context.home / RESTORED, RestoreRecord, context.restore_failures)
+        self._restored = record.restore("the status omits the last restore", "delete the file")
 
     # --- this daemon ----------------------------------------------------------------------------
 
@@ -82,7 +87,6 @@ class NodesApi:
         """Return an overview of this daemon's clock, links, members, work, storage and problems."""
         context = self._context
         node = self._node
-        config = context.config
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
@@ -100,13 +104,13 @@ class NodesApi:
             plan=self._plan(),
             lattice=self._lattice(now),
             trust=trust_status(node.trust, now),
-            emulate_light=config.emulate_light,
-            slots=config.slots,
+            emulate_light=context.config.emulate_light,
+            slots=context.config.slots,
             memory_mb=node.config.work.memory_mb,
             memory_configured=node.config.work.is_memory_configured,
-            kinds=list(runnable_kinds(config, context.sandbox)),
+            kinds=list(runnable_kinds(context.config, context.sandbox)),
             sandbox=sandbox_status(context.sandbox),
-            accepts_remote_jobs=config.accepts_remote_jobs,
+            accepts_remote_jobs=context.config.accepts_remote_jobs,
             running=runs.count(RunState.RUNNING),
             queued=runs.count(RunState.QUEUED) + runs.count(RunState.FETCHING),
             jobs=self._job_counts(),
@@ -120,13 +124,14 @@ class NodesApi:
             problems=list(problems_of(context, self._events)),
             drained=node.is_drained,
             drained_nodes=sorted(map(self._names.name_of, drained_nodes(self._context))),
-            requires_encryption=config.require_encryption,
+            requires_encryption=context.config.require_encryption,
             unencrypted_nodes=self._unencrypted_nodes(),
             stopping=self._is_stopping(),
             power=own_supply(node, now),
             nodes_behind=nodes_behind(context),
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
             node_problems=problem_groups(context),
+            restored=self._restored,
         )
 
     def _unencrypted_nodes(self) -> list[str]:

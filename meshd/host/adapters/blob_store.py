@@ -44,7 +44,10 @@ from protocols.types import Cid
 PARTIAL_FOLDER = "partial"
 """Name of the folder, inside a blob store, for downloads, uploads and outputs in progress."""
 
-_RELEASED = ".released"
+SMALL_DATABASE = "small.sqlite"
+"""Name of the database, inside a blob store, with the second copies of small blobs."""
+
+RELEASED_SUFFIX = ".released"
 """The suffix of the empty marker file that records that a blob may be evicted."""
 
 _FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -71,7 +74,7 @@ class BlobStore:
         """The deleted small blobs whose copies in SQLite the next flush must remove."""
         self._stale_marks: dict[Cid, None] = {}
         """The pinned blobs whose marker files could not be removed, which the next flush does."""
-        self._small = SmallBlobs(folder / "small.sqlite", bytes_max)
+        self._small = SmallBlobs(folder / SMALL_DATABASE, bytes_max)
         self._flushing = threading.Lock()
         """Guards `_small`. A thread that holds `_lock` must not wait for it."""
         self._database_overhead = 0
@@ -610,9 +613,9 @@ class BlobStore:
         blobs = [(each.stat(), Cid(name)) for name, each in files.items() if _is_cid(name)]
         for status, cid in sorted(blobs, key=lambda blob: (blob[0].st_mtime_ns, blob[1])):
             self.ledger.add(cid, status.st_size, has_copy=cid in copied)
-            self.ledger.set_released(cid, is_released=cid + _RELEASED in files)
+            self.ledger.set_released(cid, is_released=cid + RELEASED_SUFFIX in files)
         for name in files:
-            if name.endswith(_RELEASED) and name.removesuffix(_RELEASED) not in files:
+            if name.endswith(RELEASED_SUFFIX) and name.removesuffix(RELEASED_SUFFIX) not in files:
                 (self.folder / name).unlink()  # It would release a blob that is stored anew.
 
     # --- files ----------------------------------------------------------------------------------
@@ -621,7 +624,7 @@ class BlobStore:
         return self.folder / cid
 
     def _released_mark(self, cid: Cid) -> Path:
-        return self.folder / (cid + _RELEASED)
+        return self.folder / (cid + RELEASED_SUFFIX)
 
     def _find(self, cid: Cid) -> BlobEntry | None:
         with self._lock:

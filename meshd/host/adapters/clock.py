@@ -168,6 +168,11 @@ def format_epoch(mission: Instant, real: Instant) -> str:
     return "@".join(moment.isoformat().replace("+00:00", "Z") for moment in moments)
 
 
+def system_time_text() -> str:
+    """Return the time of the system clock in ISO 8601, in UTC and to the second."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+
+
 def _bad_time(text: str, why: str) -> InputError:
     return InputError(
         "bad-time", f"{text!r} is not a time: {why}. Write it as 2026-03-20T12:00:00Z"

@@ -22,7 +22,7 @@ import trio
 
 from meshd.core.ports import SET_ASIDE_ROW, StoreBlocked
 from meshd.host.adapters.disk_space import disk_full
-from meshd.host.adapters.lost_store import RESTORE_ADVICE
+from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE_APPLICATION
 from meshd.host.adapters.threads import run_in_thread
 from protocols.errors import MeshError
 
@@ -31,9 +31,6 @@ SCHEMA = 1
 
 _VARIABLES_MAX = 128
 """Maximum number of bound parameters in one SQL statement."""
-
-_APPLICATION = 0x6D657368
-"""The SQLite `application_id` that marks a database as meshd's. It is "mesh" in ASCII."""
 
 _CHECKSUM_TRIGGER = """
     CREATE TRIGGER clear_checksum AFTER UPDATE OF key, value ON rows
@@ -161,7 +158,8 @@ class Store:
             # Neither roll back nor retry: after a failed fsync the rows may still be on disk.
             self.failure = (
                 f"{self.path} failed while writing ({error}); its last rows may or may not be "
-                "there. Check the disk, then start again: the daemon recovers by itself"
+                "there. Check the disk, then start again: the daemon recovers by itself from "
+                f"its logs {self.path.name}-wal and {self.path.name}-shm, so keep them"
             )
 
     def _temporary_failure(self, error: Exception) -> StoreBlocked | None:
@@ -290,7 +288,9 @@ def _advised(error: Exception) -> str:
     """Return the text of a database error, with advice if the file is corrupt or locked."""
     if error_name(error).startswith("SQLITE_BUSY"):
         return f"{error}; another program has it open, so let that finish, or end it"
-    return f"{error}; {RESTORE_ADVICE}" if is_corruption(error) else str(error)
+    # The statements are fixed, so only a damaged header or schema makes them invalid.
+    is_damaged = is_corruption(error) or error_name(error) == "SQLITE_ERROR"
+    return f"{error}; {RESTORE_ADVICE}" if is_damaged else str(error)
 
 
 def _connect(path: Path) -> sqlite3.Connection:
@@ -305,7 +305,7 @@ def _connect(path: Path) -> sqlite3.Connection:
         if schema < SCHEMA:
             connection.execute("BEGIN IMMEDIATE")
             connection.execute("CREATE TABLE rows (key TEXT PRIMARY KEY, value BLOB NOT NULL)")
-            connection.execute(f"PRAGMA application_id = {_APPLICATION}")
+            connection.execute(f"PRAGMA application_id = {STORE_APPLICATION}")
             connection.execute(f"PRAGMA user_version = {SCHEMA}")
             connection.execute("COMMIT")
         _add_checksums(connection)
@@ -329,7 +329,7 @@ def _check_schema(path: Path, connection: sqlite3.Connection) -> int:
     schema = _setting(connection, "user_version")
     application = _setting(connection, "application_id")
     tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
-    if application != _APPLICATION and (application or tables):
+    if application != STORE_APPLICATION and (application or tables):
         message = f"{path} is another program's database: choose another home"
         raise MeshError("bad-home", message)
     if schema > SCHEMA:

@@ -220,6 +220,15 @@ class SandboxStatus(msgspec.Struct):
     """The reason that this machine cannot run commands in container images; empty if it can."""
 
 
+class RestoreRecord(msgspec.Struct):
+    """The record that a node's home was restored from an older copy."""
+
+    at: str
+    """The time of the restore by the system clock, in UTC."""
+    backup_at: str | None
+    """The time of the backup, or null if the copy was declared with `meshd up --restored`."""
+
+
 class DaemonStatus(DaemonIdentity):
     """The identity, health and load of a daemon, as shown by `meshd status`."""
 
@@ -305,6 +314,8 @@ class DaemonStatus(DaemonIdentity):
     """Numbers of the versions of the sky that this node knows of, but has yet to fetch."""
     node_problems: list[ProblemGroup]
     """The problems of other nodes, with one group for each kind, the most common first."""
+    restored: RestoreRecord | None = None
+    """The latest restore of this node's home, or null if it was never restored."""
 
 
 class DrainAnswer(msgspec.Struct):

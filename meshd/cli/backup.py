@@ -1,0 +1,207 @@
+"""The commands `meshd backup` and `meshd restore`, and the work of `meshd up --restored`.
+
+`meshd.host.backup` is imported only when a command runs, because it loads trio and the node.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshd.base.names import some_names
+from meshd.cli.output import FAILED, Home, Json, format_bytes, format_count
+from meshd.cli.transfer_progress import TransferProgress
+from meshd.client.connection import DAEMON_VARIABLE, Client
+from meshd.client.local_mesh import is_listening
+from meshd.host.adapters.clock import MissionClock, parse_epoch
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
+from meshd.host.config import load_config
+from protocols.errors import InputError
+
+if TYPE_CHECKING:
+    from meshd.host.backup.manifest import BackupManifest
+    from meshd.host.backup.restore import RestoredHome
+    from meshd.node.restore import Restoration
+
+
+def backup(
+    folder: Annotated[Path, typer.Argument(help="New folder to write the backup to.")],
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Replace an earlier backup of this node, once the new one is complete."
+        ),
+    ] = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Back up a daemon's home, also while the daemon runs.
+
+    The backup has the node's secret key, settings, letters, jobs, files and results, all as of one
+    instant. Only you can read it. If a blob is damaged in the home, the backup is written without
+    it and the exit code is 1.
+
+    Example: meshd backup /mnt/backups/alice-monday
+    """
+    from meshd.host.backup.snapshot import back_up
+
+    _check_local(home)
+    source = Client(home).home
+    folder = folder.expanduser().absolute()
+    with _copying() as on_progress:
+        manifest = back_up(source, folder, on_progress, force=force)
+    if json:
+        print_json({**_summary(folder, manifest), "home": str(source)})
+    else:
+        print_line(f"backed up {source} to {folder}: {_contents(manifest)}")
+    _warn_of_gaps(manifest)
+    if manifest.damaged:
+        raise typer.Exit(FAILED)
+
+
+def restore(
+    folder: Annotated[Path, typer.Argument(help="Folder that `meshd backup` wrote.")],
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Replace a home that has been used. Its files are kept in a subfolder.",
+        ),
+    ] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Only verify the backup, and restore nothing.")
+    ] = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Restore a stopped daemon's home from a backup.
+
+    The home changes only if the whole backup is intact, and it may have a new path. The command
+    lists the letters that may be read again, and the jobs that had not finished.
+
+    Example: meshd restore /mnt/backups/alice-monday --home /tmp/alice
+    """
+    from meshd.host.backup.restore import restore_home
+
+    folder = folder.expanduser().absolute()
+    if check:
+        return _verify(folder, json)
+    _check_local(home)
+    target = home_folder(home)
+    with _copying() as on_progress:
+        restored = restore_home(folder, target, MissionClock().now(), on_progress, force=force)
+    _print_restored(folder, target, restored, json)
+
+
+def declare_home_restored(home: Path, flags: Mapping[str, Any]) -> None:
+    """Declare a rollback at the mission time that the flags of `meshd up` give, and report it."""
+    from meshd.host.backup.restore import declare_rollback
+
+    config = load_config(home, flags)
+    epoch, anchor = parse_epoch(config.epoch) if config.epoch else (None, None)
+    restoration = declare_rollback(home, MissionClock(epoch, config.speed, anchor).now())
+    print_status(f"{home} is declared restored; later starts need no --restored")
+    print_status(*_describe_open_work(_open_work(restoration)))
+
+
+def _verify(folder: Path, json: bool) -> None:
+    from meshd.host.backup.restore import verify_backup
+
+    with _copying() as on_progress:
+        manifest = verify_backup(folder, on_progress)
+    if json:
+        print_json(_summary(folder, manifest))
+    else:
+        print_line(f"{folder} is intact: {_contents(manifest)}")
+    _warn_of_gaps(manifest)
+
+
+def _check_local(home: Path | None) -> None:
+    if home is None and os.environ.get(DAEMON_VARIABLE):
+        message = f"{DAEMON_VARIABLE} names a shared API, but this command works on a home's files"
+        raise InputError("usage", f"{message}; run it on the daemon's machine, with --home")
+
+
+@contextmanager
+def _copying() -> Iterator[Callable[[int, int], None]]:
+    """Yield a function that shows progress, and let SIGTERM and SIGHUP clean up as Ctrl-C does."""
+    from meshd.host.backup.copying import handling_stop_signals
+
+    with handling_stop_signals(signal.default_int_handler), TransferProgress() as progress:
+        yield progress.advance
+
+
+def _summary(folder: Path, manifest: BackupManifest) -> dict[str, Any]:
+    return {
+        "backup": str(folder),
+        "id": manifest.node,
+        "backup_at": manifest.made_at,
+        "files": len(manifest.files),
+        "bytes": manifest.size,
+        "damaged": manifest.damaged,
+        "skipped": manifest.skipped,
+    }
+
+
+def _contents(manifest: BackupManifest) -> str:
+    files = format_count(len(manifest.files), "file")
+    return f"{files}, {format_bytes(manifest.size)}, as of {manifest.made_at}"
+
+
+def _warn_of_gaps(manifest: BackupManifest) -> None:
+    if manifest.damaged:
+        lack = f"the backup lacks blobs that were damaged: {some_names(manifest.damaged)}"
+        print_warning(f"{lack}; publish or upload them again")
+    if manifest.skipped:
+        lack = f"the backup leaves out {some_names(manifest.skipped)}"
+        print_warning(f"{lack}; copy other homes, linked folders and special files separately")
+
+
+def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool) -> None:
+    manifest = restored.manifest
+    work = _open_work(restored.restoration)
+    if json:
+        replaced = str(restored.replaced) if restored.replaced else None
+        facts = {"home": str(home), "replaced": replaced, "kept": restored.kept}
+        print_json({**_summary(folder, manifest), **facts, **work})
+    else:
+        print_line(f"restored {home}: {_contents(manifest)}", *_describe_open_work(work))
+        if restored.kept:
+            print_status(f"the home keeps its own copy of {some_names(restored.kept)}")
+        if restored.replaced:
+            print_status(f"the replaced files stay in {restored.replaced} until you delete them")
+        print_status(f"start it: meshd up --home {shlex.quote(str(home))}")
+    _warn_of_gaps(manifest)
+    if is_listening(original := Path(manifest.homes[0])):
+        print_warning(f"a daemon still runs at {original}; never run two with the same key")
+
+
+def _open_work(restoration: Restoration) -> dict[str, list[Any]]:
+    """Return the letters that may be read again and the unfinished jobs, as JSON."""
+    from meshd.scheduler.jobs.identity import untagged
+
+    letters = [
+        {"letter": each.letter.id, "source": each.source, "port": each.letter.port}
+        for each in restoration.letters
+    ]
+    jobs = {untagged(job.partition("~")[0]) for job in restoration.jobs}
+    return {"letters": letters, "jobs": sorted(jobs)}
+
+
+def _describe_open_work(work: dict[str, list[Any]]) -> Iterator[str]:
+    if letters := work["letters"]:
+        yield f"{format_count(len(letters), 'letter')} may be read again:"
+        for each in letters:
+            yield f"  {each['letter']} from {each['source']} on port {each['port']}"
+    if jobs := work["jobs"]:
+        count = format_count(len(jobs), "job")
+        yield f"{count} had not finished, and will be unknown unless a guardian answers:"
+        yield from (f"  {job}" for job in jobs)

@@ -1,0 +1,252 @@
+"""Restores a home from a backup, and declares the rollback to the node that lives there.
+
+The new files are verified and prepared in a folder inside the home, which may be a mount point.
+They then replace the old ones by renaming. A marker keeps a daemon from starting meanwhile, in
+case the power fails between two renames.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shutil
+import signal
+import sqlite3
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import tomlkit
+import trio
+
+from meshd.host.adapters.atomic_file import fsync_path, write_atomically
+from meshd.host.adapters.clock import system_time_text
+from meshd.host.adapters.home_lock import HomeLock
+from meshd.host.adapters.identity import load
+from meshd.host.adapters.lost_store import (
+    RESTORE_MARKER,
+    STORE,
+    STORE_APPLICATION,
+    check_not_backup,
+    check_store_exists,
+)
+from meshd.host.adapters.store import Store
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.backup.copying import (
+    FileCopier,
+    OnProgress,
+    explaining_errors,
+    handling_stop_signals,
+)
+from meshd.host.backup.home_files import (
+    BLOBS,
+    KEY,
+    LEFT_ALONE,
+    REBUILT,
+    REPLACED,
+    RESTORED,
+    STAGING,
+    STATE_FILES,
+    STREAMS,
+    TOMBSTONES,
+    matches,
+)
+from meshd.host.backup.manifest import SNAPSHOT, BackupManifest, damaged_backup, read_manifest
+from meshd.host.config import FILE, read_settings
+from meshd.node.restore import Restoration, declare_restored
+from protocols.errors import MALFORMED, MeshError
+from protocols.types import Instant
+
+
+@dataclass(frozen=True)
+class RestoredHome:
+    """The outcome of a restore."""
+
+    manifest: BackupManifest
+    restoration: Restoration
+    replaced: Path | None
+    """The folder with the files that the home had before, or None if it had none."""
+    kept: list[str]
+    """The user's entries that were not restored, because the home still has them."""
+
+
+def verify_backup(folder: Path, on_progress: OnProgress) -> BackupManifest:
+    """Check every file of a backup against its manifest, and write nothing.
+
+    Raises:
+        MeshError: "bad-backup" or "copy-failed".
+    """
+    with explaining_errors(f"read {folder}", folder):
+        manifest = _read_whole_manifest(folder)
+        total = manifest.size
+        copier = FileCopier(folder, lambda done, _: on_progress(done, total))
+        for name, expected in manifest.files.items():
+            with (folder / name).open("rb") as file:
+                if copier.measure(file).cid != expected.cid:
+                    raise damaged_backup(folder / name, "has been altered")
+    return manifest
+
+
+def restore_home(
+    folder: Path, home: Path, now: Instant, on_progress: OnProgress, *, force: bool
+) -> RestoredHome:
+    """Restore the backup in `folder` into `home`, which changes only if all of it is intact.
+
+    Args:
+        force: Whether a home that has been used may be replaced.
+
+    Raises:
+        MeshError: "bad-backup", "target-exists", "home-in-use", "disk-full" or "copy-failed".
+    """
+    staging = home / STAGING
+    with explaining_errors(f"restore {folder} into {home}", home):
+        manifest = _read_whole_manifest(folder)
+        _check_target(home, force=force)
+        with HomeLock(home):
+            try:
+                shutil.rmtree(staging, ignore_errors=True)
+                staging.mkdir(mode=0o700)
+                copier = FileCopier(staging, on_progress)
+                _stage(folder, manifest, copier)
+                _move_settings(staging, manifest.homes, home)
+                kept = [] if _is_another_node(home, manifest.node) else _keep_newer(home, staging)
+                restoration = _declare(staging, now, manifest.made_at)
+                copier.sync()
+                with handling_stop_signals(signal.SIG_IGN):
+                    return RestoredHome(manifest, restoration, _install(staging, home, kept), kept)
+            finally:
+                shutil.rmtree(staging, ignore_errors=True)
+
+
+def declare_rollback(home: Path, now: Instant) -> Restoration:
+    """Tell a stopped node that its home was rolled back by other means than `restore_home`.
+
+    The write-ahead log stays, because in a snapshot of a disk it belongs to the store.
+
+    Raises:
+        MeshError: If the home has no usable store, or a daemon is running there.
+    """
+    check_store_exists(home)
+    for name in (STORE, KEY):
+        if not (home / name).exists():
+            message = f"{home} has no {name}, so it is not a restored home"
+            raise MeshError("bad-home", f"{message}; put back all of it, or omit --restored")
+    with explaining_errors(f"declare {home} restored", home), HomeLock(home):
+        return _declare(home, now, None)
+
+
+def _declare(home: Path, now: Instant, backup_at: str | None) -> Restoration:
+    """Make a rolled-back store safe in one commit, and record that for `meshd status`."""
+    with closing(Store(home / STORE)) as store:
+        restoration = declare_restored(dict(store.load()), now, load(home / KEY).node_id)
+        trio.run(store.commit, list(restoration.changes.items()))
+    record = {"at": system_time_text(), "backup_at": backup_at}
+    write_atomically(home / RESTORED, msgspec.json.encode(record))
+    return restoration
+
+
+def _read_whole_manifest(folder: Path) -> BackupManifest:
+    """Read a manifest, and check the files' sizes, so that a truncated backup fails at once."""
+    manifest = read_manifest(folder)
+    for name, expected in manifest.files.items():
+        path = folder / name
+        if not path.is_file():
+            raise damaged_backup(path, "is missing")
+        if (size := path.stat().st_size) != expected.size:
+            raise damaged_backup(path, f"has {size:,} bytes instead of {expected.size:,}")
+    return manifest
+
+
+def _check_target(home: Path, *, force: bool) -> None:
+    check_not_backup(home)
+    names = {path.name for path in home.iterdir()} if home.exists() else set()
+    if all(matches(name, LEFT_ALONE) for name in names):
+        return
+    if not names & {KEY, STORE, BLOBS, FILE, "lock"}:
+        message = f"{home} is not empty, and is no daemon's home; name a new folder with --home"
+        raise MeshError("target-exists", message)
+    if not force:
+        message = f"{home} already holds a node's data; replace it with --force"
+        raise MeshError("target-exists", f"{message}, or name a new folder with --home")
+
+
+def _stage(folder: Path, manifest: BackupManifest, copier: FileCopier) -> None:
+    """Copy and verify the files of a backup, and turn its snapshot into a store."""
+    copier.expect(manifest.size)
+    (copier.folder / BLOBS).mkdir(mode=0o700)
+    for name, expected in manifest.files.items():
+        with (folder / name).open("rb") as file:
+            if copier.copy(file, name, is_executable=expected.is_executable) != expected:
+                raise damaged_backup(folder / name, "has been altered")
+    store = (copier.folder / SNAPSHOT).rename(copier.folder / STORE)
+    with closing(sqlite3.connect(store, isolation_level=None)) as database:
+        database.execute(f"PRAGMA application_id = {STORE_APPLICATION}")
+
+
+def _move_settings(staging: Path, old_homes: list[str], home: Path) -> None:
+    """Point the settings that name a file in the original home at the restored copy."""
+    # A path begins a value, or follows the "=" of a link rule or the "@" of a place.
+    old = re.compile(rf"(?<![^\s=@:,;])(?:{'|'.join(map(re.escape, old_homes))})(?=/)")
+
+    def moved(value: Any) -> Any:
+        if isinstance(value, list | tuple):
+            return type(value)(map(moved, value))
+        return old.sub(lambda _: str(home), value) if isinstance(value, str) else value
+
+    try:
+        settings = read_settings(staging)
+    except MeshError:  # A typo must not block the restore. `meshd up` reports it.
+        return
+    if changes := {key: moved(value) for key, value in settings.items() if moved(value) != value}:
+        document = tomlkit.loads(read_user_settings(staging / FILE))
+        document.update(changes)
+        (staging / FILE).write_bytes(tomlkit.dumps(document).encode())
+
+
+def _is_another_node(home: Path, node: str) -> bool:
+    try:
+        return load(home / KEY).node_id != node
+    except (OSError, MeshError):
+        return False
+
+
+def _keep_newer(home: Path, staging: Path) -> list[str]:
+    """Carry over what the home knows to have ended, and list the user's entries that it has."""
+    streams: list[bytes] = []
+    tombstones: list[bytes] = []
+    for folder in (staging, home):
+        with suppress(OSError):
+            streams += (folder / STREAMS).read_bytes().split()
+        with suppress(OSError, *MALFORMED):
+            content = (folder / TOMBSTONES).read_bytes()
+            tombstones += map(bytes, msgspec.json.decode(content, type=list[msgspec.Raw]))
+    if streams:
+        write_atomically(staging / STREAMS, b"\n".join(dict.fromkeys(streams)))
+    if tombstones:
+        write_atomically(staging / TOMBSTONES, b"[%b]" % b",".join(dict.fromkeys(tombstones)))
+    names = (path.name for path in staging.iterdir() if (home / path.name).exists())
+    return sorted(name for name in names if not matches(name, (*STATE_FILES, *REBUILT)))
+
+
+def _install(staging: Path, home: Path, kept: list[str]) -> Path | None:
+    """Move the staged files into the home, and return the folder that has the old ones."""
+    new = {path.name for path in staging.iterdir()}.difference(kept)
+    names = (path.name for path in home.iterdir())
+    old = [name for name in names if name in new or matches(name, (*STATE_FILES, *REBUILT))]
+    folders = (home / f"{REPLACED}{number}" for number in itertools.count(1))
+    aside = next(folder for folder in folders if not folder.exists())
+    if old:
+        aside.mkdir(mode=0o700)
+    write_atomically(home / RESTORE_MARKER, b"")
+    for name in sorted(old):
+        (home / name).rename(aside / name)
+    for name in sorted(new):
+        (staging / name).rename(home / name)
+    if old:
+        fsync_path(aside)
+    fsync_path(home)
+    (home / RESTORE_MARKER).unlink()
+    fsync_path(home)
+    return aside if old else None
