@@ -30,6 +30,7 @@ from protocols.health import HealthNotice
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
+from protocols.recovery import RecoveryMessage
 from protocols.renewal import RenewalMessage
 from protocols.standing import StandingMessage
 from protocols.zones import ZoneMessage
@@ -187,6 +188,9 @@ STANDING: Codec[StandingMessage] = Codec(StandingMessage)
 
 HEALTH: Codec[HealthNotice] = Codec(HealthNotice)
 """The codec for payloads on packet port "lattice.health", which report a node's problems."""
+
+RECOVERY: Codec[RecoveryMessage] = Codec(RecoveryMessage)
+"""The codec of the messages with which a restored node asks about its jobs."""
 
 RENEWAL: Codec[RenewalMessage] = Codec(RenewalMessage)
 """The codec for payloads on packet port "node.certificate", which renew certificates."""

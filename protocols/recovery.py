@@ -13,9 +13,6 @@ from protocols.guard import Members, Row
 RECOVERY_PORT = "node.recovery"
 """The packet port of these messages. Only nodes with the feature "v6" are asked."""
 
-RESTORED = "restored"
-"""The code of a job whose status is "unknown" because its node was restored from a backup."""
-
 SOUGHT_AT_ONCE_MAX = 64
 """Maximum number of jobs in one `FindJobs`."""
 

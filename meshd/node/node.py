@@ -70,6 +70,7 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.recovery import JobRecovery
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
@@ -86,6 +87,7 @@ from protocols.forward import Authenticator
 from protocols.health import HEALTH_PORT
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
+from protocols.recovery import RECOVERY_PORT
 from protocols.renewal import RENEWAL_PORT
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Duration, Instant, NodeId
@@ -94,7 +96,7 @@ from protocols.zones import ZONE_PORT
 RESERVED_PORTS = (
     HEALTH_PORT,
     *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
-    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT, RENEWAL_PORT),
+    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT, RENEWAL_PORT, RECOVERY_PORT),
 )
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
@@ -285,6 +287,7 @@ class Node:
             me, self.router, self.scheduler, self.trust, self.files, self.blobs
         )
         self.publications = Publications(me, self.router, self.scheduler, self.files)
+        self.recovery = JobRecovery(me, self.router, self.scheduler, self.blobs.pins)
         self.health = Health(
             self.router,
             self.trust,
@@ -335,6 +338,7 @@ class Node:
             self.publications,
             self.renewals,
             self.health,
+            self.recovery,
             *([self.roll_calls] if self.roll_calls else []),
         )
 

@@ -121,7 +121,8 @@ class Part(IntEnum):
     PUBLICATIONS = 18
     RENEWALS = 19
     HEALTH = 20
-    ROLL_CALLS = 21
+    RECOVERY = 21
+    ROLL_CALLS = 22
     """This machine comes last, because only some nodes have it."""
 
 
@@ -167,6 +168,9 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table.get(kind, ()), Part.RENEWALS)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
+    requests = (JobRetried, JobForgotten)
+    for kind in (*requests, Started, PayloadArrived, StatementAccepted, RosterLoaded):
+        table[kind] = (*table[kind], Part.RECOVERY)
     for kind in _HEALTH_EVENTS:
         table[kind] = (*table.get(kind, ()), Part.HEALTH)
     return {

@@ -46,6 +46,7 @@ from sim.scenario.actions import (
     Infer,
     MapCalls,
     OpenStream,
+    RestoreBackup,
     Rollback,
     ServeModel,
     StopModel,
@@ -103,6 +104,7 @@ class ApplicationUsers:
             Infer: self._infer,
             MapCalls: self._map,
             Backup: self._back_up,
+            RestoreBackup: self._roll_back,
             Rollback: self._roll_back,
         }
         """The handler of each action type."""
@@ -203,8 +205,8 @@ class ApplicationUsers:
         for name in as_names(action.nodes):
             self.world.back_up_home(self.world.host(name))
 
-    def _roll_back(self, action: Rollback) -> None:
-        self.world.injector.table[Rollback](action)
+    def _roll_back(self, action: Rollback | RestoreBackup) -> None:
+        self.world.injector.table[type(action)](action)
         for name in as_names(action.nodes):
             self.world.restore_home(self.world.host(name))
 

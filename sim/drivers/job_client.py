@@ -95,7 +95,8 @@ class JobClient:
         submit, number = self._submitted[key]
         host = world.hosts[submit.source]
         view = _latest_attempt(host, log)
-        attempt = next_attempt_id(view) if view and view.row.status in RETRYABLE else None
+        may_retry = view and (view.row.status in RETRYABLE or view.row.is_restored)
+        attempt = next_attempt_id(view) if view and may_retry else None
         if view is None or attempt is None:
             return ""
         try:

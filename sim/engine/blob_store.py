@@ -71,6 +71,19 @@ class MemoryBlobStore:
         store.on_evicted = self.on_evicted
         return store
 
+    def pinned_contents(self) -> list[bytes | RepeatedBytes]:
+        """Return the true contents of the blobs that a backup must keep."""
+        return [self._blobs[cid] for cid in self.cids() if self.is_pinned(cid)]
+
+    def replace_contents(self, contents: list[bytes | RepeatedBytes]) -> None:
+        """Delete everything, and store the blobs of a backup."""
+        for cid in list(self._partials):
+            self._drop_partial(cid)
+        for cid in self.cids():
+            self._delete(cid)
+        for content in contents:
+            self.put(content)
+
     def cids(self) -> tuple[Cid, ...]:
         return tuple(sorted(self._blobs))
 

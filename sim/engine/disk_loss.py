@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
@@ -37,6 +38,11 @@ class DiskLoss:
         stale = (key for key in rows if key.startswith(SERVICE_ROW) and key in after)
         services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
         return cls(node, rows, jobs, jobs & jobs_in(after), services)
+
+    def as_declared(self) -> DiskLoss:
+        """Return the loss of a declared restore, after which only standing runs may be repeated."""
+        tasks = frozenset(filter(is_task, self.stale_jobs))
+        return replace(self, stale_jobs=tasks, stale_services=frozenset())
 
     def repeats_turn(self, job: JobId) -> bool:
         """Return whether a job is a turn of a service that went back to an earlier turn."""

@@ -221,10 +221,17 @@ class Simulator(ABC):
         self.changed_hosts.add(host.index)
         host.crash()
 
-    def replace_rows(self, host: Host, rows: dict[str, bytes]) -> None:
-        """Replace the database of a node that is down with an older or empty one."""
+    def replace_rows(
+        self, host: Host, rows: dict[str, bytes], *, is_declared: bool = False
+    ) -> None:
+        """Replace the database of a node that is down with an older or empty one.
+
+        Args:
+            is_declared: Whether the rows tell the node that they were restored.
+        """
         assert host.node is None
         loss = DiskLoss.from_rows(host.id, host.rows, rows)
+        loss = loss.as_declared() if is_declared else loss
         self.disk_faults.append(loss)
         host.disk.rows = dict(rows)
         host.waived |= {"sequence", "jobs", "results", "custody"}

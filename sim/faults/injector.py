@@ -9,6 +9,7 @@ import protocols
 from meshd.base.durations import parse_offset
 from meshd.core import SendFrame
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
+from meshd.node.restore import declare_restored
 from meshd.orbits.sky import parse_duration
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.link import Heartbeat
@@ -18,6 +19,7 @@ from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Impairment, Medium
 from sim.engine.random_streams import random_bits, random_stream
+from sim.engine.repeated_bytes import RepeatedBytes
 from sim.engine.simulator import Simulator
 from sim.faults.byzantine import Liar
 from sim.faults.damage import intact_blobs
@@ -38,6 +40,7 @@ from sim.scenario.actions import (
     NodeSelector,
     Pause,
     Reboot,
+    RestoreBackup,
     Resume,
     Rollback,
     Skew,
@@ -63,6 +66,8 @@ class FaultInjector:
         self._links = links
         self._recorder = recorder
         self.has_intolerable_clocks = False
+        self._saved_blobs: dict[str, list[bytes | RepeatedBytes]] = {}
+        """The blobs in the latest backup of each host."""
         self.damaged: list[tuple[Instant, str, Cid]] = []
         """The time, the name of the host and the blob of each flipped bit so far."""
         liar = Liar(simulator, links, authorities)
@@ -80,7 +85,8 @@ class FaultInjector:
             FailCommit: lambda action: self._each(action, _fail_next_commit),
             FillDisk: lambda action: self._each(action, lambda host: _fill(host, True)),
             ClearDisk: lambda action: self._each(action, lambda host: _fill(host, False)),
-            Backup: lambda action: self._each(action, lambda host: host.disk.back_up()),
+            Backup: lambda action: self._each(action, self._back_up),
+            RestoreBackup: lambda action: self._each(action, self._restore_backup),
             Rollback: lambda action: self._each(action, self._roll_back),
             Swallow: lambda action: self._each(action, _swallow),
             Falsify: self._falsify,
@@ -233,6 +239,26 @@ class FaultInjector:
         bit = random_bits(self._simulator.seed, "bit", host.name, len(self.damaged))
         host.blobs.flip(cid, bit)
         self.damaged.append((self._simulator.now, host.name, cid))
+
+    def _back_up(self, host: Host) -> None:
+        host.disk.back_up()
+        self._saved_blobs[host.name] = host.blobs.pinned_contents()
+
+    def _restore_backup(self, host: Host) -> None:
+        """Crash a node, and give it the disk that `meshd restore` makes of its last backup."""
+        simulator = self._simulator
+        if host.name in simulator.destroyed:
+            return
+        if host.node is not None:
+            simulator.kill(host.name)
+        backup = host.disk.backup
+        changes = declare_restored(backup, host.local_time(simulator.now), host.id).changes
+        rows = {key: value for key, value in {**backup, **changes}.items() if value is not None}
+        forgotten = set(packets_held_on(host.rows)).difference(packets_held_on(rows))
+        self._recorder.on_node_killed(forgotten, simulator.now)
+        simulator.replace_rows(host, rows, is_declared=True)
+        host.blobs.replace_contents(self._saved_blobs.get(host.name, []))
+        simulator.sometimes("a node was restored from a backup, and knew it")
 
     def _roll_back(self, host: Host) -> None:
         """Crash a node and replace its database with the last backup, or with an empty one."""

@@ -32,6 +32,7 @@ from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
+from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.sky_updates import SkyUpdateScenario
 from sim.fuzz.topologies import (
     LASTING_UNTIL,
@@ -106,6 +107,9 @@ def generate_scenario(seed: int) -> GeneratedScenario:
             fleet = SkyUpdateScenario(random_stream(seed, "sky updates"), own_errors)
         return GeneratedScenario(seed, fleet.draw(f"swarm-{seed}"), "passes", fleet.faults)
     mesh = _generate_mesh_scenario(seed)
+    if seed % CLUSTER_FIRST_SEED >= RESTORES_FIRST_SEED:
+        restored = with_restore(random_stream(seed, "restores"), mesh.scenario, mesh.faults)
+        mesh = GeneratedScenario(seed, restored, mesh.shape, mesh.faults)
     if errors.random() >= MESH_TRUTH_SHARE or mesh.shape == "lattice":
         return mesh
     limit_s = MESH_ERROR_S if mesh.scenario.contacts or mesh.shape == "sky" else 0

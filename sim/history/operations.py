@@ -19,7 +19,7 @@ NODE_LOSSES = ("destroy", "revoke")
 CLOCK_FAULTS = ("skew", "reboot")
 """The kinds of fault that make a clock wrong."""
 
-DISK_LOSSES = (*NODE_LOSSES, "wipe", "rollback")
+DISK_LOSSES = (*NODE_LOSSES, "wipe", "rollback", "restore-backup")
 """The kinds of fault that lose something which a node had written to its disk."""
 
 

@@ -121,6 +121,7 @@ class Leftovers:
         wanted.update(file.cid for file in node.files.view())
         wanted.update(cid for job in node.standing.jobs.values() for cid in job.pins)
         wanted.update(cid for duty in node.standing_member.view() for cid in duty.pins)
+        wanted.update(node.recovery.pins())
         wanted.update({each.listed.cid for each in node.sky.held()})
         for service in node.services.view():
             wanted.update(() if service.row.stopped else service.row.spec.cids)

@@ -433,9 +433,12 @@ def job_view(hosts: Iterable[Host], job: JobId, origin: NodeId | None = None) ->
 
     schedulers = [host.node.scheduler for host in hosts if host.node]
     led = matching(scheduler.coordinator.find(job) for scheduler in schedulers)
+    restored = [view for view in led if view.row.is_restored]
+    led = [view for view in led if not view.row.is_restored]
     kept = [] if led else matching(scheduler.replicator.find(job) for scheduler in schedulers)
     # With two leaders, one is partitioned and cannot end the job, so prefer a view that has ended.
-    return min(led or kept, key=lambda view: view.row.status is JobStatus.RUNNING, default=None)
+    views = led or kept or restored
+    return min(views, key=lambda view: view.row.status is JobStatus.RUNNING, default=None)
 
 
 def predicted_arrival(

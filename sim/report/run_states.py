@@ -54,7 +54,7 @@ class Outages:
             "kill": replace(self, down=self.down | nodes),
             "destroy": replace(self, down=self.down | nodes, destroyed=self.destroyed | nodes),
             **dict.fromkeys(
-                ("start", "restart", "wipe", "rollback"),
+                ("start", "restart", "wipe", "rollback", "restore-backup"),
                 replace(self, down=self.down - started, asleep=self.asleep - started),
             ),
             "outage": replace(self, isolated=self.isolated | nodes),

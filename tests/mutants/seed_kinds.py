@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from sim.scenario.actions import Cut, MapCalls, Revoke, Serve, StopModel
 
@@ -57,6 +58,7 @@ EXECUTORS = SeedKind(action=MapCalls)
 FLEETS = SeedKind(passes=True)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)
+RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)
 SERVICES = SeedKind(action=Serve)
 STOPPED_MODELS = SeedKind(action=StopModel)

@@ -70,6 +70,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "disturb": [{"do": "disturb", "delay": "50ms", **BRIEFLY}],
     "calm": [{"do": "disturb", "loss": 0.5, **B}, {"do": "calm", **B}],
     "skew": [{"do": "skew", "by": "-1s", **BRIEFLY}],
+    "restore-backup": [{"do": "backup", **B}, {"do": "restore-backup", **B}],
     "backup": [{"do": "backup", **B}, {"do": "rollback", **B}],
     "tell": [{"do": "tell", "lie": "forged", **B}],
     "recover": [{"do": "kill", **B}, {"do": "recover"}],

@@ -29,6 +29,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.standing import ORDER_PORT, OUTCOME_PORT, FileOutcome, StandingReport, StandingStop
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.invariants.invariant import Violation
+from sim.scenario.actions import Backup, RestoreBackup
 from sim.world import World
 from tests.sim.operator_statements import ONE, operator_says, serial_of
 from tests.sim.sample_worlds import IDLE, START, cabled
@@ -326,6 +327,23 @@ def test_a_satellite_that_has_lost_its_disk_takes_the_job_up_again() -> None:
     publish(world, "images/a")
     until(world, 20 + 6 * 60 + PERIOD_MIN)
     assert files(world) == ["images/a"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", [SATELLITE, GROUND])
+def test_the_job_goes_on_after_a_declared_restore_and_repeats_no_result(name: str) -> None:
+    world = running()
+    publish(world, "images/a")
+    world.injector.table[Backup](Backup(nodes=SATELLITE))
+    until(world, 106)
+    world.injector.table[Backup](Backup(nodes=GROUND))
+    world.injector.table[RestoreBackup](RestoreBackup(nodes=name))
+    world.restart(name)
+    world.run_for(SECOND)
+    publish(world, "images/b")
+    until(world, 106 + PERIOD_MIN)
+    assert files(world) == ["images/a", "images/b"]
+    assert_pins_match(world)
 
 
 def test_a_satellite_drops_the_job_of_an_origin_that_has_lost_its_disk() -> None:

@@ -382,7 +382,7 @@ class Gossip:
         """Take back a manifest that this node had forgotten, and add what it has signed since."""
         self._sequence = max(self._sequence, entry.statement.sequence)
         effects = self._reserve()
-        if entry.statement.issued_at < self._manifests.first_at:
+        if entry.statement.issued_at < self._manifests.first_at and not self._is_restoring:
             self._rows += self._manifests.set_first_at(0)
         manifest = merged(entry.statement, known.statement) if known else None
         if manifest is not None and len(manifest.versions) > VERSIONS_MAX:

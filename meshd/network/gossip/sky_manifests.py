@@ -32,7 +32,8 @@ class SkyManifests:
         self.first_at: Instant = 0
         """The time at which this node signed a manifest without knowing an earlier one, or 0.
 
-        A manifest of its own from before that time is one that it has forgotten.
+        A manifest of its own from before that time is one that it has forgotten. A declared
+        restore sets it too, since the backup may lack the latest manifest.
         """
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:

@@ -22,6 +22,7 @@ from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
+    RESTORED,
     RESULT_ROW,
     SHARD_ROW,
     JobRow,
@@ -38,7 +39,6 @@ from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
 from protocols.appended import shortened
 from protocols.bounds import Node_
 from protocols.children import CHILD_MARK
-from protocols.recovery import RESTORED
 from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
 RESTORED_ROW = "restored"

@@ -39,6 +39,7 @@ from sim.scenario.actions.faults import (
     Recover,
     Restart,
     Restore,
+    RestoreBackup,
     Resume,
     Rollback,
     Settled,
@@ -113,6 +114,7 @@ __all__ = [
     "Renew",
     "Restart",
     "Restore",
+    "RestoreBackup",
     "Resume",
     "Retry",
     "Revoke",
@@ -178,6 +180,7 @@ Action: TypeAlias = (
     | ClearDisk
     | FlipBit
     | Backup
+    | RestoreBackup
     | Rollback
     | Swallow
     | Falsify
@@ -214,6 +217,7 @@ TemporaryAction: TypeAlias = (
     | Skew
     | Reboot
     | FillDisk
+    | RestoreBackup
     | Rollback
     | Swallow
     | Falsify

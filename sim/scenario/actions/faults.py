@@ -235,13 +235,25 @@ class FlipBit(NodeAction, frozen=True, kw_only=True, tag="flip-bit"):
 
 
 class Backup(NodeAction, frozen=True, kw_only=True, tag="backup"):
-    """An action that copies the databases of the selected nodes, for a later `rollback`."""
+    """An action that copies the disks of nodes, for a later `rollback` or `restore-backup`."""
 
 
 class Rollback(TemporaryNodeAction, frozen=True, kw_only=True, tag="rollback"):
     """A fault that crashes nodes and restarts them from their last database backup.
 
     A node that has no backup restarts with an empty database.
+    """
+
+    lasting: str = msgspec.field(name="for", default="1s")
+
+    def undo(self) -> Restart:
+        return Restart(nodes=self.nodes)
+
+
+class RestoreBackup(TemporaryNodeAction, frozen=True, kw_only=True, tag="restore-backup"):
+    """A fault that replaces the disks of nodes by their last backup, and tells the nodes so.
+
+    Unlike `rollback`, it also brings back the blobs, and excuses no more than `wipe` does.
     """
 
     lasting: str = msgspec.field(name="for", default="1s")

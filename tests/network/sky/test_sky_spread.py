@@ -13,6 +13,7 @@ from protocols.features import NODE_FEATURES, V5
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.disk_loss import DiskLoss
+from sim.scenario.actions import Backup, RestoreBackup
 from sim.world import World
 from tests.network.sky.sky_worlds import count_blob_bytes, numbers, publish, stored
 from tests.sim.sample_worlds import IDLE, LIGHT, START, cabled
@@ -291,3 +292,23 @@ def test_an_author_that_has_lost_its_store_and_publishes_anew_reverts_nothing(
     for name in "abc":
         assert world.node(name).sky.manifest_of(world.host("a").id) == both
         assert numbers(world, name) == [1, 2]
+
+
+def test_a_restored_author_that_publishes_anew_reverts_nothing() -> None:
+    world = settled("ab", "bc")
+    first = stored(world, "a", 1)
+    publish(world, "a", first)
+    world.run_for(5 * SECOND)
+    world.injector.table[Backup](Backup(nodes="a"))
+    second = stored(world, "a", 2)
+    publish(world, "a", first, second)
+    world.run_for(5 * SECOND)
+    world.injector.table[RestoreBackup](RestoreBackup(nodes="a"))
+    world.partition("a")
+    world.restart("a")
+    world.run_for(SECOND)
+    publish(world, "a", first, stored(world, "a", 2))
+    world.run_for(SECOND)
+    world.heal()
+    world.run_for(2 * MINUTE)
+    assert [numbers(world, name) for name in "abc"] == [[1, 2, 3]] * 3

@@ -1,0 +1,423 @@
+"""The state machine with which a restored node learns what has become of its jobs.
+
+Raft refills a guardian only while the job runs and the guardian is still a member. A restored node
+therefore asks every node that it knows for its jobs, since their guardians may all be new. It polls
+those that have one, and copies the record once its end is committed. None of this involves a vote.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from dataclasses import replace as copy_with
+
+from msgspec import json, msgpack
+from msgspec.structs import replace
+
+from meshd.base.timers import Timers
+from meshd.base.waits import Backoff
+from meshd.core import (
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    Event,
+    JobForgotten,
+    JobRetried,
+    PayloadArrived,
+    Persist,
+    RosterLoaded,
+    Started,
+    StatementAccepted,
+    TimerFired,
+)
+from meshd.core.refusals import refusal
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id, next_attempt
+from meshd.scheduler.jobs.identity import is_void
+from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
+from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
+from meshd.scheduler.jobs.replicator import GUARD_PORT
+from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown, inquiry_rows
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
+from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, Messenger
+from meshd.scheduler.replication.state import END_KEY
+from protocols.bounds import SPLIT_PARTS_MAX
+from protocols.codecs import GUARD, RECOVERY
+from protocols.errors import ProtocolError
+from protocols.features import V6
+from protocols.guard import AppendRows
+from protocols.record import Presence
+from protocols.recovery import (
+    RECOVERY_PORT,
+    SOUGHT_AT_ONCE_MAX,
+    FindJobs,
+    FoundAttempt,
+    JobsFound,
+    ReadRecord,
+    RecordPage,
+    RecoveryMessage,
+)
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant, JobId, NodeId
+
+INQUIRY_BACKOFF = Backoff(2 * SECOND, 10 * MINUTE)
+"""Delay before a restored node repeats a question about its jobs."""
+
+SPACING_NS = 20 * MILLISECOND
+"""Time that each job or node adds to a round of questions, which limits their rate."""
+
+FIRST_ANSWERS_NS = 5 * SECOND
+"""Time after a restored node's start for which a retry waits for other nodes' answers."""
+
+SEARCH_NS = 7 * 24 * HOUR
+"""Time after a restore for which the node looks for later attempts at jobs whose state it knows."""
+
+SILENT_POLLS = 3
+"""Number of polls without a leader's answer after which a running job is "unknown" again."""
+
+SOURCES_MAX = 16
+"""Maximum number of nodes that are polled about one job. The earliest named is dropped first."""
+
+
+@dataclass(slots=True)
+class _Inquiry:
+    """The search for the state of one job, with all of its attempts."""
+
+    job: JobId
+    sources: dict[NodeId, None]
+    """The nodes that may have the record of the latest attempt."""
+    polls: int = 0
+    """Number of polls since a leader last answered or a page last arrived."""
+    pages: list[RecordPage] = field(default_factory=list)
+    """The first pages of the ended record, which is the same at every guardian."""
+    pins: list[Cid] = field(default_factory=list)
+
+    @property
+    def row_count(self) -> int:
+        return sum(len(page.rows) for page in self.pages)
+
+    def add_sources(self, nodes: Iterable[NodeId]) -> None:
+        self.sources = dict.fromkeys(list(self.sources | dict.fromkeys(nodes))[-SOURCES_MAX:])
+
+
+@dataclass(slots=True)
+class _Search:
+    """The progress of asking one node which of the jobs it knows."""
+
+    answered: int = 0
+    tries: int = 0
+
+
+class JobRecovery:
+    """Replaces the "unknown" jobs of a restored node by their true state, and answers such nodes.
+
+    Attributes:
+        restored_at: The time of this node's latest declared restore, or None if it has had none.
+    """
+
+    def __init__(
+        self, me: NodeId, router: Router, scheduler: Scheduler, stored: Container[Cid]
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._scheduler = scheduler
+        self._store = scheduler.coordinator.store
+        self._stored = stored
+        lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
+        self._messenger = Messenger(me, "rc", RECOVERY_PORT, RECOVERY, lifetime_ns)
+        self.restored_at: Instant | None = None
+        self._inquiries: dict[JobId, _Inquiry] = {}
+        self._polls = Timers[JobId]()
+        self._sought: tuple[JobId, ...] = ()
+        """The jobs that had an inquiry at the start, in the order in which nodes are asked."""
+        self._searches: dict[NodeId, _Search] = {}
+        self._questions = Timers[NodeId]()
+        self._first_answers_at: Instant | None = None
+        scheduler.is_inquiring = self._is_inquiring
+
+    def pins(self) -> list[Cid]:
+        """Return the blobs that are kept for the retries of "unknown" jobs."""
+        return [cid for inquiry in self._inquiries.values() for cid in inquiry.pins]
+
+    def _is_inquiring(self, job: JobId) -> bool:
+        return self._first_answers_at is not None and job in self._inquiries
+
+    def next_deadline(self) -> Instant | None:
+        if not self._inquiries:
+            return None
+        times = (self._polls.next_deadline(), self._questions.next_deadline())
+        return min((at for at in (*times, self._first_answers_at) if at is not None), default=None)
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case PayloadArrived() if event.port == RECOVERY_PORT:
+                return persist_first(self._on_payload(event, now))
+            case Started(rows=rows):
+                return self._restore(rows, now)
+            case _ if not self._inquiries:
+                pass
+            case PayloadArrived() if event.port == GUARD_PORT:
+                return self._on_guard_message(event.payload, now)
+            case StatementAccepted(author=node, body=Presence()):
+                self._search([node], now)
+            case RosterLoaded():
+                self._search(self._router.directory.members, now)
+            case JobRetried(job=job) | JobForgotten(job=job):
+                inquiry = self._inquiry_of(job)
+                return self._review(inquiry, now) if inquiry else []
+            case TimerFired():
+                return persist_first(self._wake(now))
+        return []
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        for key, value in rows:
+            if key == RESTORED_ROW:
+                self.restored_at = json.decode(value, type=Instant)
+            elif key.startswith(INQUIRY_ROW):
+                job = JobId(key.removeprefix(INQUIRY_ROW))
+                self._inquiries[job] = _Inquiry(job, dict.fromkeys(inquiry_rows.decode(value)))
+        self._sought = tuple(sorted(self._inquiries))
+        if not self._sought:
+            return []
+        self._first_answers_at = now + self._router.pace.stretch(FIRST_ANSWERS_NS)
+        named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
+        self._search({*named, *self._router.directory.members}, now)
+        effects: list[Effect] = []
+        for position, job in enumerate(self._sought):
+            self._polls.set(job, now + INQUIRY_BACKOFF.first_ns + position * SPACING_NS)
+            effects += self._review(self._inquiries[job], now)
+        return effects
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        if self._first_answers_at is not None and self._first_answers_at <= now:
+            self._first_answers_at = None
+        effects = [each for node in self._questions.pop_due(now) for each in self._ask(node, now)]
+        for job in self._polls.pop_due(now):
+            effects += self._review(self._inquiries[job], now)
+            effects += self._poll(self._inquiries[job], now) if job in self._inquiries else []
+        return effects
+
+    def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        source = arrived.source
+        try:
+            message = RECOVERY.decode(arrived.payload)
+        except ProtocolError as error:
+            return [refusal(source, error)]
+        match message:
+            case FindJobs():
+                return [self._send(source, find_jobs(self._scheduler, source, message), now)]
+            case ReadRecord():
+                return [self._send(source, read_record(self._scheduler, source, message), now)]
+            case JobsFound():
+                return self._on_found(source, message, now)
+            case RecordPage():
+                return self._on_page(source, message, now)
+
+    def _send(self, node: NodeId, message: RecoveryMessage, now: Instant) -> Effect:
+        return self._scheduler.gaps.outlast(self._messenger.send(node, message, now), now)
+
+    def _can_answer(self, node: NodeId) -> bool:
+        """Return whether a node may know these messages. In a lattice, few nodes are known."""
+        if node not in self._router.directory.members:
+            return self._scheduler.host is not None
+        return V6 in advertised_by(self._router, node)
+
+    def _retry_at(self, nodes: Iterable[NodeId], tries: int, now: Instant) -> Instant:
+        """Return when to repeat a question, counted from its earliest arrival at any node."""
+        arrivals = (self._scheduler.gaps.arrival(node, now) or now for node in nodes)
+        delay_ns = self._router.pace.stretch(INQUIRY_BACKOFF.delay_ns(tries))
+        return max(now, min(arrivals, default=now)) + delay_ns
+
+    # --- which nodes know the jobs --------------------------------------------------------------
+
+    def _search(self, nodes: Iterable[NodeId], now: Instant) -> None:
+        """Schedule a question to those of some nodes that have not answered for all jobs."""
+        for position, node in enumerate(sorted(set(nodes) - {self._me}), start=1):
+            search = self._searches.setdefault(node, _Search())
+            if self._batch(search):
+                search.tries = 0
+                self._questions.set(node, now + position * SPACING_NS)
+
+    def _batch(self, search: _Search) -> tuple[JobId, ...]:
+        return self._sought[search.answered : search.answered + SOUGHT_AT_ONCE_MAX]
+
+    def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
+        search = self._searches[node]
+        if not self._batch(search) or not self._can_answer(node):
+            self._questions.set(node, None)
+            return []
+        self._questions.set(node, self._retry_at([node], search.tries, now))
+        search.tries += 1
+        return [self._send(node, FindJobs(self._batch(search)), now)]
+
+    def _on_found(self, source: NodeId, answer: JobsFound, now: Instant) -> list[Effect]:
+        search = self._searches.get(source)
+        if search is None or not answer.jobs or answer.jobs != self._batch(search):
+            return []
+        self._searches[source] = _Search(search.answered + len(answer.jobs))
+        effects = self._ask(source, now)
+        for found in answer.found:
+            if inquiry := self._inquiries.get(found.job):
+                effects += self._on_attempt(inquiry, source, found, now)
+        return effects
+
+    def _on_attempt(
+        self, inquiry: _Inquiry, source: NodeId, found: FoundAttempt, now: Instant
+    ) -> list[Effect]:
+        """Poll a node that knows a job, and record its attempt if the backup lacks that."""
+        view = self._scheduler.latest_attempt(inquiry.job)
+        if view is None:
+            return []
+        effects: list[Effect] = []
+        if _is_forgotten(found, view) and not self._scheduler.replicator.find(found.attempt):
+            row, shards = next_attempt(view, self._me, now)
+            if found.ends_at:
+                row = replace(row, submitted_at=max(0, now + found.ends_at - row.deadline))
+            self._scheduler.led_elsewhere.pop(view.job, None)
+            inquiry.pages = []
+            effects = self._replace(found.attempt, as_unknown(row, now), shards)
+        inquiry.add_sources([source])
+        effects += self._review(inquiry, now)
+        if found.ends_at and self._awaited(inquiry) == found.attempt:
+            effects.append(Persist(INQUIRY_ROW + inquiry.job, msgpack.encode([*inquiry.sources])))
+            effects.append(self._read(inquiry, found.attempt, source, now))
+        return effects
+
+    # --- the state of one job -------------------------------------------------------------------
+
+    def _inquiry_of(self, attempt: JobId) -> _Inquiry | None:
+        job = self._store.jobs.get(attempt)
+        return self._inquiries.get((job and job.row.retry_of) or attempt)
+
+    def _is_unknown(self, attempt: JobId) -> bool:
+        return attempt in self._store.jobs and self._store.jobs[attempt].row.is_restored
+
+    def _awaited(self, inquiry: _Inquiry) -> JobId | None:
+        """Return the latest attempt at a job if its state has to come from others, else None."""
+        view = self._scheduler.latest_attempt(inquiry.job)
+        return view.job if view and self._is_unknown(view.job) else None
+
+    def _poll(self, inquiry: _Inquiry, now: Instant) -> list[Effect]:
+        attempt = self._awaited(inquiry)
+        nodes = list(filter(self._can_answer, inquiry.sources))
+        self._schedule_poll(inquiry, nodes, now)
+        inquiry.polls += 1
+        if attempt is None:
+            return []
+        if inquiry.polls > SILENT_POLLS:
+            self._scheduler.led_elsewhere.pop(attempt, None)
+        return [self._read(inquiry, attempt, node, now) for node in nodes]
+
+    def _schedule_poll(self, inquiry: _Inquiry, nodes: list[NodeId], now: Instant) -> None:
+        round_ns = len(self._inquiries) * SPACING_NS
+        self._polls.set(inquiry.job, self._retry_at(nodes, inquiry.polls, now) + round_ns)
+
+    def _read(self, inquiry: _Inquiry, attempt: JobId, node: NodeId, now: Instant) -> Effect:
+        ends_at = self._store.jobs[attempt].row.deadline
+        return self._send(node, ReadRecord(attempt, ends_at, inquiry.row_count), now)
+
+    def _on_page(self, source: NodeId, page: RecordPage, now: Instant) -> list[Effect]:
+        inquiry = self._inquiry_of(page.job)
+        if inquiry is None or source not in inquiry.sources or self._awaited(inquiry) != page.job:
+            return []
+        if page.state == "none":
+            del inquiry.sources[source]
+        inquiry.add_sources(node for node in page.guardians if node != self._me)
+        is_next = page.state == "ended" and page.first == inquiry.row_count
+        if is_next or page.state == "led":
+            inquiry.polls = 0
+            self._schedule_poll(inquiry, [source], now)
+        if page.state == "led":
+            view = self._store.jobs[page.job].view()
+            row = replace(view.row, status=JobStatus.RUNNING, code="", ended_at=0)
+            self._scheduler.led_elsewhere[page.job] = (copy_with(view, row=row), source)
+        if not is_next:
+            return []
+        inquiry.pages.append(page)
+        if not page.is_last and len(inquiry.pages) < 2 * SPLIT_PARTS_MAX:
+            return [self._read(inquiry, page.job, source, now)]
+        return self._adopt_end(inquiry, page.job, source, now)
+
+    def _adopt_end(
+        self, inquiry: _Inquiry, attempt: JobId, source: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Replace an "unknown" attempt by the ended record whose pages have all arrived."""
+        rows = {row.key: row.value for page in inquiry.pages for row in page.rows}
+        inquiry.pages = []
+        own = self._store.jobs[attempt].row
+        is_valid = END_KEY in rows and not RecordCheck().faults({}, rows)
+        view = view_of(attempt, rows) if is_valid else None
+        if view is None or (first_id(view), view.row.spec) != (inquiry.job, own.spec):
+            inquiry.sources.pop(source, None)
+            error = ProtocolError("bad-row", f"the record is not that of the ended job {attempt}")
+            return [refusal(source, error)]
+        row = replace(view.row, owner=own.owner, user=own.user)
+        return [*self._replace(attempt, row, list(view.rows)), *self._review(inquiry, now)]
+
+    def _replace(self, attempt: JobId, row: JobRow, shards: list[ShardRow]) -> list[Effect]:
+        """Store an attempt that does not run, in place of any ended one with its id."""
+        effects = self._forget(attempt)
+        job = self._store.add(attempt, replace(row, status=JobStatus.RUNNING), shards)
+        effects.append(self._store.end(job, row))
+        return [*effects, *(self._store.keep_shard(job, number) for number in range(len(shards)))]
+
+    def _forget(self, attempt: JobId) -> list[Effect]:
+        self._scheduler.led_elsewhere.pop(attempt, None)
+        return self._scheduler.coordinator.forget(attempt)
+
+    def _on_guard_message(self, payload: bytes, now: Instant) -> list[Effect]:
+        message = None
+        with suppress(ProtocolError):  # The replicator reports it.
+            message = GUARD.decode(payload)
+        if isinstance(message, AppendRows) and (inquiry := self._inquiry_of(message.job)):
+            return self._review(inquiry, now) if self._is_unknown(message.job) else []
+        return []
+
+    def _is_guarded(self, attempt: JobId) -> bool:
+        """Return whether Raft has made this node a member of an attempt's group again."""
+        replica = self._scheduler.replicator.replicas.get(attempt)
+        if replica is None or not replica.has_job:
+            return False
+        state = replica.raft.hard_state
+        return self._me in state.voters and not state.is_provisional
+
+    def _review(self, inquiry: _Inquiry, now: Instant) -> list[Effect]:
+        """Leave readmitted attempts to Raft, update the pins, and end an inquiry that is over."""
+        effects: list[Effect] = []
+        for attempt in attempt_ids(inquiry.job):
+            if not self._is_unknown(attempt):
+                self._scheduler.led_elsewhere.pop(attempt, None)
+            elif self._is_guarded(attempt):
+                effects += self._forget(attempt)
+        view = self._scheduler.latest_attempt(inquiry.job)
+        if view is not None and self._is_unknown(view.job):
+            if not inquiry.pins:
+                inquiry.pins = sorted({cid for cid in view.row.spec.cids if cid in self._stored})
+                effects += [BlobWanted(cid, self._me, MINUTE) for cid in inquiry.pins]
+            return effects
+        effects += map(BlobUnwanted, inquiry.pins)
+        inquiry.pins = []
+        is_late = self._router.steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
+        if view is None or view.row.status is JobStatus.COMPLETED or is_late:
+            del self._inquiries[inquiry.job]
+            self._polls.set(inquiry.job, None)
+            effects.append(Persist(INQUIRY_ROW + inquiry.job, None))
+            for attempt in filter(self._is_unknown, attempt_ids(inquiry.job)):
+                effects += self._forget(attempt)
+        return effects
+
+
+def _is_forgotten(found: FoundAttempt, latest: JobView) -> bool:
+    """Return whether an attempt was made after the backup, and should replace the latest known.
+
+    An attempt that the node has itself started since the restore stays, unless it was refused.
+    """
+    row = latest.row
+    if found.attempt == latest.job:
+        is_other = row.retry_of is not None and found.ends_at not in (0, row.deadline)
+        return is_other and (row.is_restored or is_void(latest))
+    later = list(attempt_ids(found.job))[attempt_number(latest) :]
+    return found.attempt in later and row.status not in (JobStatus.RUNNING, JobStatus.COMPLETED)
