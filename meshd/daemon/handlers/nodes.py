@@ -22,8 +22,8 @@ from meshd.daemon.api.schema import (
     MemberState,
     PlanSummary,
     RecordingStatus,
+    RestoreRecord,
 )
-from meshd.daemon.api.schema.daemon import RestoreRecord
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at

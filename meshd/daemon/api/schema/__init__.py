@@ -44,6 +44,7 @@ from meshd.daemon.api.schema.daemon import (
     Problem,
     RecordingStatus,
     RestartAnswer,
+    RestoreRecord,
     SandboxStatus,
     SkyLag,
     StopAnswer,
