@@ -20,5 +20,5 @@ def check_history(history: History, waive: Waive = lambda name, applies: applies
     """
     operations = Operations.from_history(history)
     jobs = check_jobs(operations, waive)
-    checks = (check_letters, check_streams, check_models)
-    return [*jobs, *(anomaly for check in checks for anomaly in check(operations))]
+    letters = check_letters(operations, waive)
+    return [*jobs, *letters, *check_streams(operations), *check_models(operations)]

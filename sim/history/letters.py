@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 
 from sim.history.entries import AwaitDelivery, ConfirmLetter, PostLetter, ReceiveLetter
+from sim.history.jobs import Waive
 from sim.history.operations import CLOCK_FAULTS, Anomaly, Operation, Operations, anomaly, grouped
 from sim.history.promises import KEPT, LETTERS_ONCE
-from sim.invariants.waivers import Waiver, waive
 
 
-def check_letters(operations: Operations, reached: Counter[str] | None = None) -> Iterator[Anomaly]:
-    """Yield the anomalies among a history's letters, and count the waived ones in `reached`."""
-    reached = Counter() if reached is None else reached
+def check_letters(operations: Operations, waive: Waive) -> Iterator[Anomaly]:
+    """Yield the anomalies among a history's letters that are not waived."""
     sends = {send.value.letter: send for send in operations.all(PostLetter)}
     reads = [read for read in operations.ok(ReceiveLetter) if read.value.letter]
     first_reads: dict[str, Operation[ReceiveLetter]] = {}
@@ -24,16 +22,16 @@ def check_letters(operations: Operations, reached: Counter[str] | None = None) -
             yield anomaly(LETTERS_ONCE, f"{read.node} read {letter}, which nobody sent it", read)
         else:
             first_reads.setdefault(letter, read)
-    yield from _repeated(operations, reads, first_reads, reached)
-    yield from _reordered(operations, sends, first_reads, reached)
-    yield from _lost(operations, first_reads, reached)
+    yield from _repeated(operations, reads, first_reads, waive)
+    yield from _reordered(operations, sends, first_reads, waive)
+    yield from _lost(operations, first_reads, waive)
 
 
 def _repeated(
     operations: Operations,
     reads: list[Operation[ReceiveLetter]],
     first_reads: dict[str, Operation[ReceiveLetter]],
-    reached: Counter[str],
+    waive: Waive,
 ) -> Iterator[Anomaly]:
     """Find the letters that were read after their reader had confirmed them."""
     confirmations = grouped(operations.ok(ConfirmLetter), lambda value: value.letter)
@@ -43,7 +41,7 @@ def _repeated(
             since = first_reads.get(letter, confirmation).begin
             is_forgotten = read.node in operations.lost_disks(since, read.end)
             is_repeated = confirmation.end < read.begin
-            if is_repeated and not waive(reached, Waiver.LOST_LETTERS, is_forgotten):
+            if is_repeated and not waive("lost-letters", is_forgotten):
                 what = f"{read.node} read {letter} again after confirming it"
                 yield anomaly(LETTERS_ONCE, what, confirmation, read)
 
@@ -52,7 +50,7 @@ def _reordered(
     operations: Operations,
     sends: dict[str, Operation[PostLetter]],
     first_reads: dict[str, Operation[ReceiveLetter]],
-    reached: Counter[str],
+    waive: Waive,
 ) -> Iterator[Anomaly]:
     """Find the letters that were read after one which was sent later in the same stream."""
     latest: dict[tuple[str, str, str], Operation[PostLetter]] = {}
@@ -66,13 +64,13 @@ def _reordered(
             latest[stream] = send
         elif send.is_ok and send.end < newest.begin:
             lost = operations.lost_disks(send.begin, read.end)
-            if not waive(reached, Waiver.LOST_LETTERS, send.node in lost or read.node in lost):
+            if not waive("lost-letters", send.node in lost or read.node in lost):
                 what = f"{read.node} read {newest.value.letter} before {letter}"
                 yield anomaly(LETTERS_ONCE, what, send, newest, read)
 
 
 def _lost(
-    operations: Operations, first_reads: dict[str, Operation[ReceiveLetter]], reached: Counter[str]
+    operations: Operations, first_reads: dict[str, Operation[ReceiveLetter]], waive: Waive
 ) -> Iterator[Anomaly]:
     """Find the acknowledged letters that their receivers lack after emptying their mailboxes."""
     emptied = {
@@ -93,7 +91,7 @@ def _lost(
             continue
         is_lost = letter.destination in operations.lost_disks(send.begin)
         is_lost = is_lost or (not is_delivered and _is_lost_at_sender(operations, send))
-        if not waive(reached, Waiver.LOST_LETTERS, is_lost):
+        if not waive("lost-letters", is_lost):
             told = "delivered" if is_delivered else "accepted"
             what = f"letter {letter.letter} was {told}, but {letter.destination} never read it"
             yield anomaly(KEPT, what, send, last)
