@@ -253,6 +253,35 @@ def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state(
     assert acknowledged(wiped().receive("b", joint)) == [held]
 
 
+def test_a_provisional_copy_gives_no_vote_until_its_incarnation_is_quoted() -> None:
+    a = wiped()
+    a.receive("b", append(*HELD, admits=NOBODY))
+    a.restart()
+    a.raft.admission.incarnation = 2
+    a.receive("b", append(*HELD, admits=1))
+    assert a.stored_rows == ROWS and not a.grants("c", 3)
+    a.receive("b", append(*HELD, admits=2))
+    a.restart()
+    assert a.grants("c", 3)
+
+
+def test_a_leader_of_an_earlier_release_is_not_told_of_a_provisional_copy() -> None:
+    """It would count the copy, because it ignores the request for admission."""
+    a = wiped()
+    a.receive("b", append(*HELD, admits=NOBODY))
+    assert acknowledged(a.receive("c", append(3, 6))) == [NO_STATE]
+
+
+def test_a_restarted_leader_whose_group_had_formed_admits_no_wiped_majority() -> None:
+    a = leader(absent=nodes("bc"))
+    a.acknowledged_by("bc")
+    a.time_out()
+    a.restart()
+    for name in "bcbcbc":
+        a.receive(name, acknowledgement(a.raft.hard_state.held, applicant=7))
+    assert {message.admits for message in sent(a.time_out(), AppendRows)} == {NOBODY}
+
+
 # --- a leader restarts while a large state is in flight -------------------------------------------
 
 

@@ -1,0 +1,108 @@
+"""Planted bugs in Raft's safety, which the search of all states must find."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs.incarnation import GuardianMemory
+from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
+from meshd.scheduler.replication.leader import FollowerProgress
+from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.state import HardState, PartialState
+from protocols.guard import TERM_MAX
+from tests.mutants.acceptance import blank_guardian_votes
+from tests.mutants.registry import planted
+from tests.mutants.replication import minority_commits
+
+
+def old_rule(original):
+    """Drop the fields that release 0.5.0 lacks, so that every node falls back to its rule."""
+
+    def on_message(self, source, message, now):
+        unknown = {name: None for name in ("admits", "applicant") if hasattr(message, name)}
+        return original(self, source, replace(message, **unknown), now)
+
+    return on_message
+
+
+def late_reply_admits(original):
+    def on_reply(self, node, progress, reply, state):
+        applicant = progress.applicant
+        original(self, node, progress, reply, state)
+        progress.applicant = progress.applicant or applicant
+
+    return on_reply
+
+
+def admission_without_proof(original):
+    return lambda self, waiting, followers, state: True
+
+
+def forming_group_admits_anyone(original):
+    def is_proved(self, waiting, followers, state):
+        return is_forming(state) or original(self, waiting, followers, state)
+
+    return is_proved
+
+
+def incarnation_repeats(original):
+    return lambda self, job: 1
+
+
+def provisional_copy_counts(original):
+    return lambda self, version: self.matched == version
+
+
+def stale_candidate_wins(original):
+    def on_request(self, source, request, output, now):
+        original(self, source, replace(request, held_term=TERM_MAX), output, now)
+
+    return on_request
+
+
+def two_votes_in_a_term(original):
+    def on_request(self, source, request, output, now):
+        if request.term == self.hard_state.term and not self.is_leader:
+            self.hard_state = replace(self.hard_state, term=request.term - 1)
+        original(self, source, request, output, now)
+
+    return on_request
+
+
+def vote_is_not_stored(original):
+    def on_request(self, source, request, output, now):
+        original(self, source, request, output, now)
+        output.rows.pop(HEAD_KEY, None)
+
+    return on_request
+
+
+def old_members_are_ignored(original):
+    return lambda self, nodes: original(replace(self, before=()), nodes)
+
+
+def first_part_is_enough(original):
+    return lambda self, identity, part, parts, rows: original(self, identity, part, 1, rows)
+
+
+BUGS = {
+    make.__name__: partial(planted, owner, name, make)
+    for owner, name, make in (
+        (RaftNode, "on_message", old_rule),
+        (GuardianAdmission, "on_reply", late_reply_admits),
+        (GuardianAdmission, "_is_proved", admission_without_proof),
+        (GuardianAdmission, "_is_proved", forming_group_admits_anyone),
+        (GuardianMemory, "incarnation_for", incarnation_repeats),
+        (GuardianMemory, "proves_absence", blank_guardian_votes),
+        (FollowerProgress, "holds", provisional_copy_counts),
+        (RaftNode, "_on_vote_request", stale_candidate_wins),
+        (RaftNode, "_on_vote_request", two_votes_in_a_term),
+        (RaftNode, "_on_vote_request", vote_is_not_stored),
+        (HardState, "is_majority", minority_commits),
+        (HardState, "is_majority", old_members_are_ignored),
+        (PartialState, "add", first_part_is_enough),
+    )
+}
+"""A function that returns a context in which the bug is planted, by the name of each bug."""

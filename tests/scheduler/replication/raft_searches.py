@@ -1,0 +1,92 @@
+"""Search all states of a Raft group within named bounds, and print the shortest path to a breach.
+
+CI runs the small searches as tests, and `make long` runs the large ones with this command.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import sys
+from contextlib import nullcontext
+from dataclasses import replace
+
+from tests.scheduler.replication.raft_bugs import BUGS
+from tests.scheduler.replication.raft_model import Bounds, RaftModel
+
+FORMED = (("abc", "timer"), ("abc", "timer"))
+"""An opening after which a, b and c know that all of them hold the job."""
+
+INVITED = (*FORMED, ("abcde", "invite de"), ("abcde", "timer"))
+"""An opening after which the learners d and e are ready for their promotion."""
+
+REPLACED = (
+    *FORMED,
+    ("bc", "timer"),
+    ("bcd", "invite d"),
+    ("bcd", "members bcd"),
+    ("bd", "propose result"),
+)
+"""An opening in which b takes over, replaces a by d, and commits a row that c misses."""
+
+SMALL = {
+    "wipe": Bounds(wipes=1, candidates="b", faulty="c"),
+    "leader-wipe": Bounds(wipes=1, versions=2, faulty="a"),
+    "restart": Bounds(opening=FORMED, restarts=1, versions=2, faulty="a"),
+    "late": Bounds(opening=FORMED, late=1, wipes=1, versions=2, faulty="c", candidates="b"),
+    "parts": Bounds(
+        opening=FORMED, has_parts=True, keys=("end",), restarts=1, versions=2, candidates="b"
+    ),
+    "promotion": Bounds(
+        founders="",
+        opening=(("abc", "invite bc"), ("a", "members abc")),
+        wipes=1,
+        faulty="c",
+        candidates="b",
+    ),
+    "learner": Bounds(
+        nodes="abcd",
+        opening=REPLACED,
+        memberships=("abd",),
+        keys=(),
+        wipes=1,
+        terms=3,
+        versions=6,
+        faulty="d",
+        candidates="c",
+    ),
+    "joint": Bounds(
+        nodes="abcde",
+        opening=(*INVITED, ("a", "members ade"), ("a", "propose result")),
+        versions=5,
+        candidates="b",
+    ),
+}
+"""The searches that take a few seconds at most, by name."""
+
+LARGE = {
+    "any-wipe": Bounds(wipes=1),
+    "restarts-and-wipe": Bounds(wipes=1, restarts=2, versions=2, faulty="abc", candidates="b"),
+    "late-from-start": replace(SMALL["late"], opening=()),
+    "late-parts": replace(SMALL["parts"], late=1, faulty="a"),
+    "first-learners": replace(SMALL["promotion"], opening=(), memberships=("abc",)),
+    "joint-wipe": replace(SMALL["joint"], wipes=1, faulty="c"),
+}
+"""The searches of `make long`, by name."""
+
+
+def main() -> int:
+    searches = SMALL | LARGE
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("name", choices=searches, help="the bounds of the search")
+    parser.add_argument("--bug", choices=BUGS, help="plant this bug first")
+    options = parser.parse_args()
+    gc.disable()  # Every state stays in use, so a collection would only cost time.
+    with BUGS[options.bug]() if options.bug else nullcontext():
+        result = RaftModel(searches[options.name]).search()
+    print(searches[options.name], result, sep="\n")
+    return 1 if result.breach else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
