@@ -55,7 +55,7 @@ Only the results that were delivered to the latest sink are valid.
 """
 
 FOUNDERS_KEY = "founders"
-"""Key of the row that has the incarnation of each guardian that was a member from the start."""
+"""Key of the row that has the incarnations of the first guardians from before the job existed."""
 
 TERM_BITS = 20
 """Number of low bits of a lease epoch that count offers. The higher bits hold the Raft term.

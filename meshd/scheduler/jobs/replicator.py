@@ -342,7 +342,7 @@ class JobReplicator:
         answers = (self._founders.get(node) for node in first)
         replica.is_seeded = at_once and all(answer and answer[1] > now for answer in answers)
         founders = first if replica.is_seeded else ()
-        rows |= founders_row({node: self._founders[node][0] for node in founders})
+        rows |= founders_row({n: self._founders[n][0] for n in first if n in self._founders})
         replica.reported_rows = set(rows)
         output = replica.raft.bootstrap(rows, job.row.deadline, now, founders)
         pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]

@@ -125,6 +125,16 @@ def test_admission_costs_a_new_job_no_round_trip(is_seeded, round_trips):
     assert world.node("a").scheduler.durability(job).is_safe
 
 
+def test_a_learner_whose_incarnation_is_known_is_admitted_by_its_invitation():
+    world = full_mesh()
+    seed_guardians(world)
+    world.run_for(10 * SECOND)
+    job = submit(world, "a", "x", spec_of(world, "a"))
+    world.run_for(7 * MILLISECOND)
+    state = world.node("b").scheduler.replicator.replicas[job].raft.hard_state
+    assert len(state.members) == 1 and state.acknowledged == state.held
+
+
 def test_an_incarnation_does_not_repeat_when_the_clock_does():
     world = full_mesh("a")
     seen = set()
