@@ -66,7 +66,10 @@ SMALL = {
 
 LARGE = {
     "any-wipe": Bounds(wipes=1),
-    "restarts-and-wipe": Bounds(wipes=1, restarts=2, versions=2, faulty="abc", candidates="b"),
+    "restart-and-wipe": Bounds(wipes=1, restarts=1, versions=2, candidates="b"),
+    "restarted-founders": replace(
+        SMALL["wipe"], opening=(("b", "restart"), ("c", "restart")), restarts=2, versions=4
+    ),
     "late-from-start": replace(SMALL["late"], opening=()),
     "late-parts": replace(SMALL["parts"], late=1, faulty="a"),
     "first-learners": replace(SMALL["promotion"], opening=(), memberships=("abc",)),
