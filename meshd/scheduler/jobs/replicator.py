@@ -188,6 +188,7 @@ class JobReplicator:
 
     Args:
         coordinated: Returns the job with a given id that this node coordinates, or None.
+        rng: The source of this node's incarnation. Its seed must differ at each start.
     """
 
     def __init__(
@@ -195,8 +196,8 @@ class JobReplicator:
         me: NodeId,
         router: Router,
         loads: LoadTable,
-        coordinated: Callable[[JobId], ActiveJob | None] = lambda job: None,
-        rng: Random | None = None,
+        coordinated: Callable[[JobId], ActiveJob | None],
+        rng: Random,
     ) -> None:
         self._coordinated = coordinated
         self._me = me
@@ -224,7 +225,7 @@ class JobReplicator:
         self._events: list[ReplicationEvent] = []
         self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
         """The incarnation in each follower's latest reply, and until when it is presumed alive."""
-        self._memory = GuardianMemory.from_random(rng) if rng else GuardianMemory(0)
+        self._memory = GuardianMemory.from_random(rng)
         self.departed = DepartedJobs()
         self.was_removed: Callable[[JobId, Instant | None], bool] = lambda job, deadline: False
 
@@ -377,7 +378,6 @@ class JobReplicator:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
-        self._memory = self._memory if self._memory.incarnation else GuardianMemory(now + 1)
         self.departed.restore(rows)
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:

@@ -87,7 +87,7 @@ def main() -> int:
     gc.disable()  # Every state stays in use, so a collection would only cost time.
     with BUGS[options.bug]() if options.bug else nullcontext():
         result = RaftModel(searches[options.name]).search()
-    print(searches[options.name], result, sep="\n")
+    sys.stdout.write(f"{searches[options.name]}\n{result}\n")
     return 1 if result.breach else 0
 
 

@@ -35,7 +35,6 @@ FOUND_BY = {
 def test_no_state_has_two_leaders_of_a_term_or_loses_a_committed_row(name):
     model = RaftModel(SMALL[name])
     result = model.search()
-    print(name, result)
     assert result.breach is None, str(result)
     assert model.situations() >= {"takeover", *SITUATIONS.get(name, ())}
 
@@ -46,5 +45,4 @@ def test_no_state_has_two_leaders_of_a_term_or_loses_a_committed_row(name):
 def test_the_search_finds_a_planted_bug(bug, name):
     with BUGS[bug]():
         result = RaftModel(SMALL[name]).search()
-    print(bug, name, f"{len(result.path)} steps,", result)
     assert result.breach and result.path
