@@ -31,12 +31,13 @@ from protocols import certificate as certificates
 from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
-from protocols.codecs import HEALTH
+from protocols.codecs import HEALTH, RECOVERY
 from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.health import HealthNotice
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
+from protocols.recovery import RecoveryMessage
 from protocols.tag import mark_of, tag_of
 from protocols.types import NodeId
 from tests.docs.markdown_tables import constant
@@ -56,6 +57,7 @@ CODECS = (
     *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE, protocols.STANDING),
     protocols.RENEWAL,
     HEALTH,
+    RECOVERY,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -93,6 +95,7 @@ def kinds() -> dict[str, Any]:
             standing.StandingMessage,
             renewal.RenewalMessage,
             files.FileMessage,
+            RecoveryMessage,
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
