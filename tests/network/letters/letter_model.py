@@ -88,6 +88,8 @@ class State(NamedTuple):
     """The number of disks that the sender has lost."""
     posted: tuple[int, ...] = ()
     """The value of `disk` when each letter was posted."""
+    orphans: int = 0
+    """The number of letters before a wipe that a backup outlives. Later letters may skip them."""
     log: tuple[str, ...] = ()
     """The letters that the receiver's present disk has made readable, in order."""
     readable: frozenset[str] = frozenset()
@@ -122,6 +124,8 @@ class LetterModel:
                 if other > letter and state.posted[int(other)] == state.posted[int(letter)]:
                     return f"letter {other} is readable before letter {letter}"
         for letter in state.sender.pending if state.sender and not has_jumped else ():
+            if int(letter) < state.orphans:
+                continue
             if letter not in state.readable and letter < max(state.readable, default=""):
                 return f"letter {letter} is skipped, although it is still being sent"
         return None
@@ -160,6 +164,8 @@ class LetterModel:
             yield from self._started(_spend(state, "restarts"), end.me, end.rows, "restarts")
         if state.left.wipes:
             wiped = _lose_disk(_spend(state, "wipes"), end.me, ())
+            if end.me == A and state.backup is not None and state.backup[0] == A:
+                wiped = wiped._replace(orphans=len(state.posted))
             yield from self._started(wiped, end.me, (), "is wiped and starts")
         if state.left.restores and state.backup is None and end.rows:
             backup = (end.me, end.rows, state.log if end.me == B else ())
