@@ -551,7 +551,7 @@ class JobCoordinator:
 
     # --- replicated jobs ------------------------------------------------------------------------
 
-    def apply_replication(self, now: Instant) -> list[Effect]:
+    def apply_replication(self, now: Instant, *, is_start: bool = False) -> list[Effect]:
         """Apply the Raft commits and leadership changes that occurred since the last call."""
         effects: list[Effect] = []
         for job in self._newly_durable() if self._accepting else ():
@@ -560,6 +560,10 @@ class JobCoordinator:
             effects += [ReportJob(job.name, "accepted"), *self._advance(job, now)]
         while self._replicator and (events := self._replicator.take_events()):
             for event in events:
+                # A restored node keeps ended jobs that it does not lead (see `recovery`).
+                job = self.store.jobs.get(event.job) if is_start else None
+                if job and job.has_ended and isinstance(event, LostLeadership):
+                    continue
                 effects += self._on_replication(event, now)
         return persist_first(effects)
 
@@ -581,8 +585,6 @@ class JobCoordinator:
                     ReportJob(job.name, "refused", code=JOB_EXISTS),
                 ]
             case LostLeadership():
-                if job.has_ended and self._replicator and not self._replicator.find(job.name):
-                    return []  # A restored node has no other record of the job.
                 self.broker.cancel(job.name)
                 self.queue.remove(job, now)
                 for number, held in job.rows_held():

@@ -383,7 +383,7 @@ class Scheduler:
             return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
         self.retention.before_event(now)
         effects = self._handle(event, now)
-        if changes := self.coordinator.apply_replication(now):
+        if changes := self.coordinator.apply_replication(now, is_start=type(event) is Started):
             # Persist a change of leadership and the new leader's actions in one commit.
             effects = persist_first([*effects, *changes])
         effects = [self.gaps.outlast(effect, now) for effect in effects]
