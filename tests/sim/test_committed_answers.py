@@ -9,7 +9,7 @@ from meshd.scheduler.jobs import unsettled
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus
-from protocols.files import AskDelivered, OutputsSettled
+from protocols.files import FIRST_COPY, AskDelivered, OutputsSettled
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import VARYING
@@ -44,9 +44,11 @@ def assert_listed_is_published(world: World, job: JobId, copies: int = 1) -> Non
     listed = [bytes(sink.blobs.get(row.output)).decode().split()[-1] for row in results]
     nodes = [host.node for host in world.hosts.values() if host.node]
     assert len(listed) == view.results
-    assert sorted(file.cid for node in nodes for file in node.files.view()) == sorted(
-        listed * copies
-    )
+    files = [file for node in nodes for file in node.files.view()]
+    assert sorted(file.cid for file in files if file.copy == FIRST_COPY) == sorted(listed)
+    # A maker that loses touch with its second holder asks another, and both keep their copies.
+    seconds = {file.cid for file in files if file.copy != FIRST_COPY}
+    assert seconds == set(listed if copies > 1 else ())
     for node in nodes:
         assert not node.publications.view() and not node.publications.unsettled.delivered(job)
         pins = sum(node.blobs.pins.counts.values())
