@@ -561,8 +561,8 @@ class JobCoordinator:
         while self._replicator and (events := self._replicator.take_events()):
             for event in events:
                 # A restored node keeps ended jobs that it does not lead (see `recovery`).
-                job = self.store.jobs.get(event.job) if is_start else None
-                if job and job.has_ended and isinstance(event, LostLeadership):
+                known = self.store.jobs.get(event.job) if is_start else None
+                if known and known.has_ended and isinstance(event, LostLeadership):
                     continue
                 effects += self._on_replication(event, now)
         return persist_first(effects)
