@@ -169,3 +169,14 @@ def test_only_new_seeds_have_a_declared_restore():
     for first in (0, RESTORES_FIRST_SEED):
         drawn = (generate_scenario(first + number).faults for number in range(3))
         assert any(DECLARED_RESTORE in faults for faults in drawn) == bool(first)
+
+
+@pytest.mark.long
+def test_a_restart_keeps_a_job_whose_leader_has_no_quorum_to_admit_the_node():
+    timeline = (job(estimate_s=100.0), BACKUP, restore("7s", "15s"))
+    hosts = run(*timeline, until_s=20, is_over=False).hosts
+    [follower] = (name for name in "bc" if not hosts[name].node.scheduler.coordinator.names())
+    faults = (Kill(nodes=follower, at="21s"), Kill(nodes="a", at="35s", lasting="1s"))
+    scheduler = run(*timeline, *faults, until_s=37, is_over=False).hosts["a"].node.scheduler
+    assert scheduler.replicator.replicas["job-1"].raft.hard_state.is_provisional
+    assert scheduler.coordinator.find("job-1").row.is_restored
