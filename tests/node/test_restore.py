@@ -139,7 +139,8 @@ def test_a_job_without_guardians_keeps_its_files_and_waits_for_a_retry():
     assert shown(world) == ("job-1", "unknown")
     assert sum(world.shard_runs.values()) == 2
     assert all(node.blobs.pins.counts[cid] for cid in node.scheduler.find("job-1").row.spec.cids)
-    assert shown(run(*timeline, Retry(job="job", at="30s"))) == ("job-1~2", "completed")
+    for at in ("30s", "38s"):  # The inquiry ends before the final checks, or outlasts them.
+        assert shown(run(*timeline, Retry(job="job", at=at))) == ("job-1~2", "completed")
 
 
 @pytest.mark.parametrize("copied", ["5s", "7s"], ids=["running", "cancelled"])

@@ -188,7 +188,8 @@ class JobRecovery:
         effects: list[Effect] = []
         for position, job in enumerate(self._sought):
             self._polls.set(job, now + INQUIRY_BACKOFF.first_ns + position * SPACING_NS)
-            effects += self._review(self._inquiries[job], now)
+            if self._awaited(self._inquiries[job]):  # Its files must be pinned at once.
+                effects += self._review(self._inquiries[job], now)
         return effects
 
     def _wake(self, now: Instant) -> list[Effect]:
