@@ -23,7 +23,7 @@ SoughtJobs: TypeAlias = Annotated[tuple[Job_, ...], Meta(max_length=SOUGHT_AT_ON
 """The identities of the first attempts at some jobs."""
 
 RecordState: TypeAlias = Literal["none", "guarded", "led", "ended"]
-"""What a node has of a job: nothing, a follower's copy, the leader's, or a committed end."""
+"""The state of a node's record of a job: missing, a follower's, the leader's, or ended."""
 
 
 class FindJobs(msgspec.Struct, frozen=True, array_like=True, tag="find-jobs"):

@@ -20,7 +20,7 @@ from protocols.types import Instant, JobId, NodeId
 
 
 class RowPolicy(Enum):
-    """What a declared restore does with one kind of row, and why that is safe."""
+    """The treatment of one kind of row in a declared restore, and the reason why it is safe."""
 
     DATA = auto()
     """The row is kept, because it is the data or a setting that the backup is meant to save."""

@@ -1,4 +1,4 @@
-"""What a declared restore does with the stored rows of jobs and services.
+"""Rewrites the stored rows of jobs and services for a declared restore.
 
 A committed end is final, so it is as true in a backup as anywhere. Everything else about a job may
 have changed since. The node therefore deletes its Raft state, as if its disk had been wiped, and
