@@ -42,7 +42,7 @@ class BackupManifest(msgspec.Struct, frozen=True):
     files: dict[str, BackupFile]
     """Every file by its path within the backup."""
     damaged: list[str]
-    """The pinned blobs that are left out, because they were damaged in the home."""
+    """The pinned blobs that are left out, because they were damaged or missing in the home."""
     skipped: list[str]
     """The user's entries that are left out: other homes, links to folders and special files."""
 

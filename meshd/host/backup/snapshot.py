@@ -45,7 +45,11 @@ from meshd.host.backup.copying import (
 )
 from meshd.host.backup.home_files import BLOBS, KEY, LEFT_ALONE, REBUILT, STATE_FILES, matches
 from meshd.host.backup.manifest import SNAPSHOT, BackupFile, BackupManifest, read_manifest
-from protocols.errors import InputError, MeshError
+from meshd.network.blobs.pins import KEPT_ROW
+from meshd.network.files.published import FILE_ROW
+from meshd.network.files.table import file_rows
+from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
+from protocols.errors import MALFORMED, InputError, MeshError
 
 COPY_ROUNDS_MAX = 20
 """Maximum number of rounds in which a backup tries to catch up with a daemon's new blobs."""
@@ -183,14 +187,18 @@ class _Snapshot:
                 blobs.hold(remaining, held)
             self._made_at = system_time_text()
             blobs.copy(remaining)
-            named = self._copy_store(rows)
+            named, required = self._copy_store(rows)
         for name, content in state.items():
             self._files[name] = self._copier.copy(io.BytesIO(content), name)
-        blobs.finish(pinned, named | _cids_in(state.values()))
+        blobs.finish(pinned, named | _cids_in(state.values()), required)
         return True
 
-    def _copy_store(self, rows: sqlite3.Connection) -> set[str]:
-        """Copy the rows of a read transaction, and return the content ids that occur in them."""
+    def _copy_store(self, rows: sqlite3.Connection) -> tuple[set[str], set[str]]:
+        """Copy the rows of a read transaction.
+
+        Returns:
+            The content ids that occur in the rows, and those of the blobs that the node must keep.
+        """
         copier = self._copier
         path = copier.folder / SNAPSHOT
         path.touch(mode=0o600)
@@ -205,11 +213,12 @@ class _Snapshot:
             copy.execute(f"PRAGMA application_id = {BACKUP_APPLICATION}")
             if (verdict := copy.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
                 raise self._damaged_store(verdict)
-            table = copy.execute("SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM rows")
-            named = _cids_in(cell or b"" for row in table for cell in row)
+            query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM rows"
+            named = _cids_in(cell or b"" for row in copy.execute(query) for cell in row)
+            required = {cid for row in copy.execute(query) for cid in _required_by(*row)}
         with path.open("rb") as file:
             self._files[SNAPSHOT] = copier.measure(file)
-        return named
+        return named, required
 
     def _damaged_store(self, reason: str) -> MeshError:
         message = f"cannot back up {self._home / STORE}: {reason}; {RESTORE_ADVICE}"
@@ -268,14 +277,16 @@ class _BlobCopies:
             for content in () if cid in self.copied else self._ask_small(query, cid):
                 self._copy_if_intact(cid, io.BytesIO(content))
 
-    def finish(self, pinned: set[str], named: set[str]) -> None:
+    def finish(self, pinned: set[str], named: set[str], required: set[str]) -> None:
         """Keep the blobs that were pinned at the snapshot, and the released ones that it names.
 
         A pin may reach the disk after the row that needs it. As in a conservative garbage
-        collector, anything that looks like a reference therefore counts as one.
+        collector, anything that looks like a reference therefore counts as one. A `required` blob
+        that could not be copied counts as damaged, even if its file has vanished.
         """
         self.copy({cid for cid in named - self.copied - pinned if (self._folder / cid).exists()})
         self.damaged &= pinned - self.copied
+        self.damaged |= required - self.copied
         for cid in sorted(self.copied - pinned):
             name = f"{BLOBS}/{cid}"
             if cid in named:
@@ -345,6 +356,19 @@ def _commits_paused(store: Path) -> Iterator[None]:
 def _connect(path: Path, timeout_s: float = 5.0) -> sqlite3.Connection:
     uri = f"{path.absolute().as_uri()}?mode=rw"
     return sqlite3.connect(uri, uri=True, isolation_level=None, timeout=timeout_s)
+
+
+def _required_by(key: bytes | None, value: bytes | None) -> Iterable[str]:
+    """Return the blobs of a row if it records a kept blob, a published file or a job's result."""
+    name = (key or b"").decode(errors="replace")
+    if name.startswith(KEPT_ROW):
+        return _CID.findall(name)
+    with suppress(*MALFORMED):  # The node sets an unreadable row aside.
+        if name.startswith(FILE_ROW):
+            return [file_rows.decode(value or b"").cid]
+        if name.startswith(RESULT_ROW):
+            return result_rows.decode(value or b"").cids
+    return []
 
 
 def _cids_in(contents: Iterable[bytes]) -> set[str]:

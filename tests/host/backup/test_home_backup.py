@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.host.adapters.blob_store import BlobStore
@@ -25,7 +26,10 @@ from meshd.host.backup import copying, snapshot
 from meshd.host.backup.home_files import LEFT_ALONE, REBUILT, STATE_FILES, matches
 from meshd.host.backup.restore import declare_rollback, restore_home, verify_backup
 from meshd.host.config import read_settings
+from meshd.scheduler.jobs.states import ResultRow
+from protocols.cid import cid_of
 from protocols.errors import MeshError
+from protocols.files import PublishedFile
 from tests.host.backup.listed_files import LISTED_FILES
 
 
@@ -153,6 +157,19 @@ def test_a_damaged_blob_is_named_and_never_costs_its_good_backup(home: UsedHome)
         home.back_up(force=True)
     shutil.rmtree(home.backup)
     assert home.back_up().damaged == [home.cid]
+
+
+def test_a_vanished_blob_is_named_if_the_node_must_keep_it(home: UsedHome) -> None:
+    kept, file, result, elsewhere = (cid_of(bytes(size)) for size in range(1, 5))
+    rows = {
+        f"blob/{kept}": b"",
+        "file/a": msgpack.encode(PublishedFile("a", file, 2, 1)),
+        "file/unreadable": b"?",
+        "result/job/0": msgpack.encode(ResultRow(result, "job", 1, "node")),
+        "listed/node/b": msgpack.encode(PublishedFile("b", elsewhere, 4, 1)),
+    }
+    trio.run(home.store.commit, list(rows.items()))
+    assert home.back_up().damaged == sorted([kept, file, result])
 
 
 def test_a_backup_that_cannot_catch_up_fails(home: UsedHome, monkeypatch) -> None:
