@@ -38,6 +38,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.letter import LetterMessage
 from protocols.receipt import SignedReceipt, WorkReceipt
 from protocols.record import Body, Orbit, Record, Statement
+from protocols.recovery import RECOVERY_PORT, RecoveryMessage
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, PacketId
@@ -56,6 +57,7 @@ PORTS = {
     **dict.fromkeys(get_args(GuardMessage), "guard"),
     **dict.fromkeys(get_args(BlobMessage), "blob"),
     **dict.fromkeys(get_args(LetterMessage), "letter"),
+    **dict.fromkeys(get_args(RecoveryMessage), RECOVERY_PORT),
     Undelivered: "report",
     Parcel: "parcel",
 }

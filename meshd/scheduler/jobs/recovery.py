@@ -33,7 +33,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id, next_attempt
+from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, next_attempt
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
@@ -42,7 +42,7 @@ from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unk
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
 from meshd.scheduler.jobs.store import persist_first
-from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.constraints import advertised_by, operator_of
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, Messenger
 from meshd.scheduler.replication.state import END_KEY
 from protocols.bounds import SPLIT_PARTS_MAX
@@ -79,7 +79,7 @@ SILENT_POLLS = 3
 """Number of polls without a leader's answer after which a running job is "unknown" again."""
 
 SOURCES_MAX = 16
-"""Maximum number of nodes that are polled about one job. The earliest named is dropped first."""
+"""Maximum number of nodes that are polled about one job. The least recently named is dropped."""
 
 
 @dataclass(slots=True)
@@ -100,7 +100,10 @@ class _Inquiry:
         return sum(len(page.rows) for page in self.pages)
 
     def add_sources(self, nodes: Iterable[NodeId]) -> None:
-        self.sources = dict.fromkeys(list(self.sources | dict.fromkeys(nodes))[-SOURCES_MAX:])
+        for node in nodes:
+            self.sources.pop(node, None)
+            self.sources[node] = None
+        self.sources = dict.fromkeys(list(self.sources)[-SOURCES_MAX:])
 
 
 @dataclass(slots=True)
@@ -136,6 +139,8 @@ class JobRecovery:
         self._searches: dict[NodeId, _Search] = {}
         self._questions = Timers[NodeId]()
         self._first_answers_at: Instant | None = None
+        self._started_at: Instant = 0
+        """The steady time of this start, if the node had an inquiry then."""
         scheduler.is_inquiring = self._is_inquiring
 
     def pins(self) -> list[Cid]:
@@ -183,6 +188,7 @@ class JobRecovery:
         if not self._sought:
             return []
         self._first_answers_at = now + self._router.pace.stretch(FIRST_ANSWERS_NS)
+        self._started_at = self._router.steady.read(now)
         named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
         self._search({*named, *self._router.directory.members}, now)
         effects: list[Effect] = []
@@ -226,6 +232,13 @@ class JobRecovery:
             return self._scheduler.host is not None
         return V6 in advertised_by(self._router, node)
 
+    def _may_guard(self, node: NodeId, row: JobRow) -> bool:
+        """Return whether a job's `placement.operator` lets a node report on its state."""
+        operator = row.spec.placement.operator
+        if not operator or operator_of(self._router, node) == operator:
+            return True
+        return self._scheduler.ownership.has_say(node, row.home, row.owner)
+
     def _retry_at(self, nodes: Iterable[NodeId], tries: int, now: Instant) -> Instant:
         """Return when to repeat a question, counted from its earliest arrival at any node."""
         arrivals = (self._scheduler.gaps.arrival(node, now) or now for node in nodes)
@@ -241,6 +254,18 @@ class JobRecovery:
             if self._batch(search):
                 search.tries = 0
                 self._questions.set(node, now + position * SPACING_NS)
+
+    def _is_search_over(self, now: Instant) -> bool:
+        """Return whether to stop looking for later attempts at jobs whose state is known.
+
+        The date alone cannot tell, since the node may have been off ever since its restore.
+        """
+        steady = self._router.steady
+        if steady.read(now) >= self._started_at + SEARCH_NS:
+            return True
+        is_late = steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
+        searches = self._searches.values()
+        return is_late and bool(searches) and not any(map(self._batch, searches))
 
     def _batch(self, search: _Search) -> tuple[JobId, ...]:
         return self._sought[search.answered : search.answered + SOUGHT_AT_ONCE_MAX]
@@ -272,6 +297,11 @@ class JobRecovery:
         view = self._scheduler.latest_attempt(inquiry.job)
         if view is None:
             return []
+        is_sinks_answer = source == view.sink and not found.ends_at
+        if not (is_sinks_answer or self._may_guard(source, view.row)):
+            return []
+        if self._is_unknown(view.job):  # The leader that reports it as running may be deposed.
+            view = self._store.jobs[view.job].view()
         effects: list[Effect] = []
         if _is_forgotten(found, view) and not self._scheduler.replicator.find(found.attempt):
             row, shards = next_attempt(view, self._me, now)
@@ -326,7 +356,10 @@ class JobRecovery:
             return []
         if page.state == "none":
             del inquiry.sources[source]
-        inquiry.add_sources(node for node in page.guardians if node != self._me)
+            return []
+        if not self._may_guard(source, self._store.jobs[page.job].row):
+            return []
+        inquiry.add_sources(node for node in (*page.guardians, source) if node != self._me)
         is_next = page.state == "ended" and page.first == inquiry.row_count
         if is_next or page.state == "led":
             inquiry.polls = 0
@@ -347,11 +380,12 @@ class JobRecovery:
     ) -> list[Effect]:
         """Replace an "unknown" attempt by the ended record whose pages have all arrived."""
         rows = {row.key: row.value for page in inquiry.pages for row in page.rows}
+        is_whole = inquiry.pages[-1].is_last
         inquiry.pages = []
         own = self._store.jobs[attempt].row
-        is_valid = END_KEY in rows and not RecordCheck().faults({}, rows)
+        is_valid = is_whole and END_KEY in rows and not RecordCheck().faults({}, rows)
         view = view_of(attempt, rows) if is_valid else None
-        if view is None or (first_id(view), view.row.spec) != (inquiry.job, own.spec):
+        if view is None or not _is_same_submission(view.row, own):
             inquiry.sources.pop(source, None)
             error = ProtocolError("bad-row", f"the record is not that of the ended job {attempt}")
             return [refusal(source, error)]
@@ -401,14 +435,20 @@ class JobRecovery:
             return effects
         effects += map(BlobUnwanted, inquiry.pins)
         inquiry.pins = []
-        is_late = self._router.steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
-        if view is None or view.row.status is JobStatus.COMPLETED or is_late:
+        if view is None or view.row.status is JobStatus.COMPLETED or self._is_search_over(now):
             del self._inquiries[inquiry.job]
             self._polls.set(inquiry.job, None)
             effects.append(Persist(INQUIRY_ROW + inquiry.job, None))
             for attempt in filter(self._is_unknown, attempt_ids(inquiry.job)):
                 effects += self._forget(attempt)
         return effects
+
+
+def _is_same_submission(row: JobRow, own: JobRow) -> bool:
+    """Return whether two rows are of one attempt. Any guardian may be the home of a retry."""
+    if own.retry_of is None and own.home not in (None, row.home):
+        return False
+    return (row.retry_of, row.spec, row.deadline) == (own.retry_of, own.spec, own.deadline)
 
 
 def _is_forgotten(found: FoundAttempt, latest: JobView) -> bool:
