@@ -158,7 +158,7 @@ def _contents(manifest: BackupManifest) -> str:
 
 def _warn_of_gaps(manifest: BackupManifest) -> None:
     if manifest.damaged:
-        lack = f"the backup lacks blobs that were damaged: {some_names(manifest.damaged)}"
+        lack = f"the backup lacks damaged or missing blobs: {some_names(manifest.damaged)}"
         print_warning(f"{lack}; publish or upload them again")
     if manifest.skipped:
         lack = f"the backup leaves out {some_names(manifest.skipped)}"
