@@ -443,3 +443,10 @@ def test_a_job_that_loses_its_sink_may_publish_an_output_on_two_nodes():
 def test_files_may_wait_while_their_result_is_larger_than_the_rest_of_the_store():
     """Guard against a false alarm: the store is under 90% full, but has no room for a result."""
     assert violation_in("result-larger-than-the-rest") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_verified_job_is_taken_over_with_results_from_before_its_group():
+    """Guard against the crash of a new leader that takes a delivered copy for a shard."""
+    assert not violation_in("takeover-with-delivered-copies")

@@ -632,7 +632,7 @@ class JobCoordinator:
             if number > len(job.row.sinks):
                 effects += self._sink_failover.switch_sink(job, sink, now)
         for shard, row in results_of(rows, job.row).items():
-            effects += self._leases.deliver(job, shard, row, now)
+            effects += self._leases.deliver(job, job.shard_of(shard), row, now)
         ended = end_of(job.row, rows)
         if ended.status is not JobStatus.RUNNING:
             return [*effects, *self._close(job, ended, now)]
@@ -763,7 +763,7 @@ class JobCoordinator:
 
 def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
     """Mark the rows as delivered that these results, which the sink already has, make needless."""
-    for shard in results:
+    for shard in map(job.shard_of, results):  # A group's first rows include verification copies.
         for other in stages.releasable_rows(job, shard):
             if job.shards[other].phase is not Phase.DELIVERED:
                 job.put(other, job.shards[other].to(Phase.DELIVERED))
