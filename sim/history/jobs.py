@@ -142,8 +142,17 @@ class _Job:
         """Return whether a lost majority explains a read that contradicts a job's end.
 
         The survivors may never learn of the end. Only a new submission can reach another one.
+        A restored node may give its retry the number of an attempt that it has forgotten, whose
+        surviving guardian then still reports that earlier attempt.
         """
-        same = (each for each in self.submits if each.value.attempt == submit.value.attempt)
+        same = [each for each in self.submits if each.value.attempt == submit.value.attempt]
+        is_stranded = any(
+            read.node in each.value.guardians and not self._must_survive(each)
+            for each in same
+            if submit.node in self.operations.struck(["restore-backup"], each.begin, submit.begin)
+        )
+        if is_stranded and read.value.status not in ENDS:
+            return True
         is_repeated = sum(each.type != "fail" for each in same) > 1
         return not self._must_survive(submit) and (is_repeated or read.value.status not in ENDS)
 

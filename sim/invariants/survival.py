@@ -68,6 +68,10 @@ class JobSurvival:
             return not lost
         if not lost and self._gone.isdisjoint(newest.voters):
             return True
+        # A restored node's retry may share its id with an attempt that has lost its majority.
+        earlier = (state for state in states.values() if 0 < state.ends_at < newest.ends_at)
+        if any(state.members and state.is_majority(set(lost)) for state in earlier):
+            return False
         since = min((log.at for log in logs), default=0)
         # A guardian that never received the job may vote only if it has not restarted.
         restarted = {name for at, _, name in self._recorder.lives if at >= since}

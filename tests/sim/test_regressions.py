@@ -450,3 +450,10 @@ def test_files_may_wait_while_their_result_is_larger_than_the_rest_of_the_store(
 def test_a_verified_job_is_taken_over_with_results_from_before_its_group():
     """Guard against the crash of a new leader that takes a delivered copy for a shard."""
     assert not violation_in("takeover-with-delivered-copies")
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_the_last_guardian_of_a_forgotten_attempt_does_not_contradict_a_retry():
+    """Guard against a check that confuses two attempts with one number after a restore."""
+    assert violation_in("retry-beside-a-stranded-guardian") == ""
