@@ -17,9 +17,9 @@ MEMBERS = {
         "tally": "recorder",
     },
     "meshd.network.forwarding.neighbours:Neighbours": {"link_to": "ready_link"},
-    "meshd.scheduler.jobs.replicator:JobReplicator": {"guardians": "members_of"},
+    "meshd.scheduler.jobs.guardian.replicator:JobReplicator": {"guardians": "members_of"},
     "meshd.scheduler.jobs.scheduler:Scheduler": {"guards": "replicator", "holder": "runner"},
-    "meshd.scheduler.jobs.shard_runner:HeldShard": {"stage": "state"},
+    "meshd.scheduler.jobs.holder.shard_runner:HeldShard": {"stage": "state"},
     "meshd.routing.router:Router": {
         "delays_at": "peek_delays_from",
         **{name: f"directory.{name}" for name in ("members", "site", "node_at", "name_of")},

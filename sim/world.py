@@ -60,8 +60,8 @@ from meshd.orbits.lattice import PathFinder
 from meshd.orbits.sky import parse_duration
 from meshd.routing.path_cache import search_path
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.identity import identity_of
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobView
 from protocols.features import FILES, NODE_FEATURES
 from protocols.forward import PacketIds

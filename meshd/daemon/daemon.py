@@ -92,7 +92,7 @@ from meshd.node.recording import Journal, RecordingHeader
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.access_profile import AccessLink
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.own_rule import check_placement
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.cipher import Cipher

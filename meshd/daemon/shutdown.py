@@ -13,7 +13,7 @@ from meshd.daemon.api.schema import DrainAnswer, RestartAnswer, StopAnswer, Undr
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.restart import Restarter
-from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.holder.shard_runner import RunState
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import SECOND, NodeId

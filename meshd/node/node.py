@@ -68,12 +68,12 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery import JobRecovery
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.standing.member import StandingMember
 from meshd.scheduler.standing.origin import StandingOrigin
 from meshd.scheduler.zones.layout import layout_of

@@ -52,16 +52,16 @@ from meshd.node.health.dossiers import DOSSIER_ROW, dossier_rows
 from meshd.node.health.own_problems import PROBLEMS_ROW, problem_rows
 from meshd.routing.node_sites import SITE_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
-from meshd.scheduler.jobs.departed import DEPARTED_ROW
+from meshd.scheduler.jobs.guardian.departed import DEPARTED_ROW
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
 from meshd.scheduler.jobs.removal_log import REMOVER_ROW, remover_rows
 from meshd.scheduler.jobs.removals import REMOVAL_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, inquiry_rows
-from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, expired_rows
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
+from meshd.scheduler.jobs.sink.result_retention import EXPIRED_ROW, expired_rows
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,

@@ -21,7 +21,7 @@ from meshd.routing.node_index import NodeIndex
 from meshd.routing.outages import Outages
 from meshd.routing.route_cache import Delays
 from meshd.routing.router import PredictedHop, Prediction, Router
-from meshd.scheduler.jobs.stealing import VICTIMS_MAX, choose_victim
+from meshd.scheduler.jobs.holder.stealing import VICTIMS_MAX, choose_victim
 from meshd.scheduler.placement.auction import PATIENCE_NS
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.candidates import MAINS, NEVER_NS

@@ -10,7 +10,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.dispatcher import PLACEMENT_BACKOFF
+from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
 from meshd.scheduler.placement.candidates import NEVER_NS
 from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint

@@ -16,7 +16,7 @@ import numpy as np
 
 from meshd.network.membership.membership import MISSED_NS
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
-from meshd.scheduler.jobs.lease_deadline import lease_length_ns
+from meshd.scheduler.jobs.coordinator.lease_deadline import lease_length_ns
 from meshd.scheduler.placement.estimates import RuntimeEstimates
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import is_task
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY

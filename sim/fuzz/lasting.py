@@ -14,7 +14,7 @@ from random import Random
 from msgspec.structs import replace
 
 from meshd.orbits.sky.timescale import parse_duration
-from meshd.scheduler.jobs.split import CHILD_SHARDS_MAX
+from meshd.scheduler.jobs.coordinator.split import CHILD_SHARDS_MAX
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import FaultScope, format_seconds

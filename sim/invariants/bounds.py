@@ -37,7 +37,11 @@ from meshd.network.gossip.want_list import WANTED_MAX
 from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
 from meshd.node.subscribers import Part
-from meshd.scheduler.jobs import coordinator, replicator, services, shard_runner, sink, store
+from meshd.scheduler.jobs import services
+from meshd.scheduler.jobs.coordinator import coordinator, store
+from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.holder import shard_runner
+from meshd.scheduler.jobs.sink import sink
 from meshd.scheduler.placement import auction, broker, slots
 from protocols.bounds import CHUNK_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority

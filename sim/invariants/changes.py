@@ -12,10 +12,10 @@ from itertools import filterfalse, takewhile
 from typing import Any, Generic, TypeVar
 
 from meshd.core import Effect, Persist, ReportJob
-from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.jobs.lifecycle import JobState
-from meshd.scheduler.jobs.replica import ReplicatedJob
-from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lifecycle import JobState
+from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from protocols.types import JobId

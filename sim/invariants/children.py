@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.core import ReportJob, RunShard, ShardFinished
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.states import Phase
 from protocols.children import CHILD_MARK
 from protocols.types import Cid, JobId, NodeId

@@ -19,7 +19,7 @@ from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.neighbours import EDGE_NS
 from meshd.node.node import Node
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
-from meshd.scheduler.jobs.replicator import GUARD_PORT
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.forward import Packet

@@ -19,9 +19,10 @@ from meshd.core import (
     ShardCheckpointed,
     ShardFinished,
 )
-from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.jobs.lifecycle import JobState
-from meshd.scheduler.jobs.shard_runner import Lease
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lifecycle import JobState
+from meshd.scheduler.jobs.coordinator.store import shard_key
+from meshd.scheduler.jobs.holder.shard_runner import Lease
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,
@@ -32,7 +33,6 @@ from meshd.scheduler.jobs.states import (
     result_rows,
     shard_rows,
 )
-from meshd.scheduler.jobs.store import shard_key
 from protocols.job import Input
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.state import StateVersion
 from protocols.types import JobId, NodeId

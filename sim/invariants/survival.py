@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections import Counter
 
 from meshd.core.storage import DAMAGED
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.types import Cid, JobId, NodeId

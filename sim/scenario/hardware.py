@@ -9,7 +9,7 @@ from msgspec import UNSET, UnsetType
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.sky import Kind
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Hardware, NodeRules, Scenario

@@ -18,7 +18,7 @@ from meshd.orbits.contacts import policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS, ZoneLayout, layout_of
 from protocols.types import HOUR, MINUTE, SECOND
 from protocols.zones import LivenessPage

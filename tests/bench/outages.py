@@ -18,7 +18,7 @@ from meshd.node.node import Node
 from meshd.orbits.contacts import policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.shard_runner import HeldShard, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import HeldShard, WorkPolicy
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.experiment import DriverName, run_experiment

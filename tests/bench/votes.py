@@ -19,7 +19,7 @@ import protocols
 from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
 from protocols.job import Finished, Leased, Offer, Renew, ResultReady, ResultStored

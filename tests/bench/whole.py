@@ -17,7 +17,7 @@ from rich.table import Table
 
 from meshd.orbits.contacts import build_plan, policy_for
 from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.engine.random_streams import random_stream
 from sim.world import World, WorldOptions

@@ -13,7 +13,7 @@ from meshd.client.connection import Client
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
 from meshd.orbits.sky.stations import ground_points_deg
-from meshd.scheduler.jobs import splitter
+from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.zones import roll_call
 from protocols.errors import MeshError
 from protocols.types import SECOND

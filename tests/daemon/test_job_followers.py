@@ -17,7 +17,7 @@ from meshd.daemon.daemon import Daemon
 from meshd.daemon.handlers import jobs
 from meshd.host.adapters.identity import verify
 from meshd.host.config import Config
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.ledger import Submitter
 from sim.replay import replay_recording
 from tests import patience

@@ -19,7 +19,7 @@ from meshd.orbits.contacts import ContactPlan, build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from meshd.routing import blob_traffic
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.job import Traffic
 from protocols.types import MINUTE, SECOND, Cid

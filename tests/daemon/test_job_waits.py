@@ -17,8 +17,8 @@ from meshd.daemon.handlers.job_waits import JobWaits, NodeRun, describe_start, q
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
-from meshd.scheduler.jobs.held_shard import RunState
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.held_shard import RunState
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage

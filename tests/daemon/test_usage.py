@@ -108,7 +108,7 @@ async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
 async def test_a_full_sink_takes_new_results_and_says_which_it_has_evicted(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.sink.RESULTS_MAX", 3)
+    monkeypatch.setattr("meshd.scheduler.jobs.sink.sink.RESULTS_MAX", 3)
     a = await group.up("a", Config(name="a", allow_command=True))
     await run_job(a, "one")
     await run_job(a, "two")

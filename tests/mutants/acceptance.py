@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from meshd.scheduler.jobs.acceptance import Durability
-from meshd.scheduler.jobs.checkpoints import Checkpoints
-from meshd.scheduler.jobs.coordinator import JobCoordinator
-from meshd.scheduler.jobs.incarnation import GuardianMemory
-from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
+from meshd.scheduler.jobs.guardian.acceptance import Durability
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.sink_failover import SinkFailover
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
 

@@ -9,17 +9,17 @@ from meshd.network.blobs import fetch as fetching
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.pins import PinSet
-from meshd.scheduler.jobs import coordinator as coordinating
-from meshd.scheduler.jobs import leases as leasing
-from meshd.scheduler.jobs import stages, verification
-from meshd.scheduler.jobs.checkpoints import Checkpoints
-from meshd.scheduler.jobs.coordinator import JobCoordinator
-from meshd.scheduler.jobs.leases import Leases
-from meshd.scheduler.jobs.lifecycle import JobEvent
-from meshd.scheduler.jobs.shard_runner import ShardRunner
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.coordinator import coordinator as coordinating
+from meshd.scheduler.jobs.coordinator import leases as leasing
+from meshd.scheduler.jobs.coordinator import stages, verification
+from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import Phase
-from meshd.scheduler.jobs.store import JobStore
 from protocols.bounds import WANT_BYTES_MAX
 from tests.mutants.registry import mutant
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
-from meshd.scheduler.jobs.stealing import WorkStealing
+from meshd.scheduler.jobs.holder.stealing import WorkStealing
 from tests.mutants.registry import mutant
 
 

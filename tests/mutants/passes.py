@@ -6,10 +6,11 @@ from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.passes import Passes
 from meshd.network.membership import membership
 from meshd.routing.tolerances import Tolerance
-from meshd.scheduler.jobs import offers, replicator
-from meshd.scheduler.jobs.lease_deadline import LeaseDeadlines
-from meshd.scheduler.jobs.leases import Leases
-from meshd.scheduler.jobs.renewals import Renewals
+from meshd.scheduler.jobs.coordinator import offers
+from meshd.scheduler.jobs.coordinator.lease_deadline import LeaseDeadlines
+from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.placement import gaps, replicas
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.raft import RaftNode

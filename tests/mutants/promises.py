@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from meshd.core import Persist
 from meshd.network.letters.numbering import EPOCH_ROW, StreamNumbering
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus
-from meshd.scheduler.jobs.store import JobStore
 from tests.mutants.registry import mutant
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant
 

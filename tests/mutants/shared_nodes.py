@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import ShardRow
 from meshd.scheduler.placement import slots

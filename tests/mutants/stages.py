@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.scheduler.jobs import offers, stages
+from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.states import Phase
 from tests.mutants.registry import mutant
 

@@ -12,8 +12,9 @@ from msgspec.msgpack import decode, encode
 
 from meshd.core import FrameReceived, SendFrame
 from meshd.core.ports import SET_ASIDE_ROW
-from meshd.scheduler.jobs import coordinator, replicated_rows, states
-from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs import replicated_rows, states
+from meshd.scheduler.jobs.coordinator import coordinator
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import features, record
 from protocols.bounds import Epoch

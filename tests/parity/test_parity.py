@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.scheduler.jobs.dispatcher import PLACEMENT_BACKOFF
+from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration
 from sim.drivers import discrete_event, simulated_time
 from sim.drivers.mesh import Mesh

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshd.client import Job, Placement
-from meshd.scheduler.jobs.replicator import QUIESCE_FROM
+from meshd.scheduler.jobs.guardian.replicator import QUIESCE_FROM
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh

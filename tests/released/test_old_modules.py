@@ -45,7 +45,7 @@ def test_every_name_in_the_table_exists():
 
 
 def test_an_old_path_gives_the_same_objects():
-    assert import_module("meshd.jobs.sink") is import_module("meshd.scheduler.jobs.sink")
+    assert import_module("meshd.jobs.sink") is import_module("meshd.scheduler.jobs.sink.sink")
     assert import_module("meshd.sky").Sky is import_module("meshd.orbits.sky").Sky
 
 

@@ -9,7 +9,7 @@ from operator import attrgetter
 import msgspec
 import pytest
 
-from meshd.scheduler.jobs.split import ChildJob, SplitState
+from meshd.scheduler.jobs.coordinator.split import ChildJob, SplitState
 from protocols.jobspec import JobSpec, Placement, Region, ShardSpec, Stage
 from protocols.types import SECOND
 from sim import released_names

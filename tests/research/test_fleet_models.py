@@ -32,7 +32,7 @@ from meshd.orbits.sky.secular import propagator_of_shells
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
 from meshd.orbits.sky.timescale import DAY, FloatArray
 from meshd.orbits.sunlight import SimulatedSun
-from meshd.scheduler.jobs.verification import majority_output, rule_of
+from meshd.scheduler.jobs.coordinator.verification import majority_output, rule_of
 from meshd.scheduler.power.energy_model import PowerLoad, PowerState, worst_case
 from meshd.scheduler.power.radiation import upset_rate_factor
 from meshd.scheduler.power.solar_supply import SolarSupply

@@ -16,7 +16,7 @@ from meshd.core import (
 )
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.standing import tasks
 from meshd.scheduler.standing.origin_rows import CollectedResult, StandingJob
 from protocols.jobspec import JobSpec, ShardSpec

@@ -10,7 +10,7 @@ from meshd.core import BootstrapAddressChanged, DrainChanged, Draining
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.planned_gaps import JOINED_ROW
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import JobCancelled, Note
-from meshd.scheduler.jobs import unsettled
+from meshd.scheduler.jobs.holder import unsettled
 from meshd.scheduler.jobs.publications import Publications
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.files import FIRST_COPY, AskDelivered, OutputsSettled
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec

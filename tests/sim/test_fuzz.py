@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.cli import app

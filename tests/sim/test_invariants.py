@@ -17,7 +17,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.priority import Priority

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
-from meshd.scheduler.jobs import leases, sink_failover
-from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.coordinator import leases, sink_failover
+from meshd.scheduler.jobs.holder.shard_runner import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import SECOND, JobId

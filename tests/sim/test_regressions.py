@@ -10,7 +10,7 @@ import pytest
 from sample_worlds import START, cabled, planned, submit
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
-from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.cid import cid_of

@@ -19,7 +19,7 @@ from meshd.network.forwarding.echo import Echo
 from meshd.node.node import Node
 from meshd.node.recording import MAGIC, BlockWriter, RecordedEvent, RecordingHeader, read
 from meshd.node.recording.stream import frame_entry
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 from sim.cli import app

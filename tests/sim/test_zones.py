@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ZonesWanted
-from meshd.scheduler.jobs import sink_failover, splitter
+from meshd.scheduler.jobs.coordinator import sink_failover, splitter
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec

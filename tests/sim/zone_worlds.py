@@ -9,7 +9,7 @@ from meshd.orbits.contacts import ContactPlan, policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs import child_host
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS
 from protocols.types import MINUTE, SECOND, JobId
 from sim.scenario.actions import Submit

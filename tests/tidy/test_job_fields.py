@@ -1,4 +1,4 @@
-"""Only `jobs/job.py` changes the fields of a job and of its shards' watches."""
+"""Only `jobs/coordinator/job.py` changes the fields of a job and of its shards' watches."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import re
 
 from source_files import SOURCES, name_of, tree_of
 
-from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.jobs.shard_watch import ShardWatch
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.shard_watch import ShardWatch
 
 FIELDS = "|".join(
     each.name for kind in (ActiveJob, ShardWatch) for each in dataclasses.fields(kind)

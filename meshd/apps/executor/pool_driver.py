@@ -18,7 +18,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import reclaim_blobs
 from meshd.daemon.handlers.job_placement import assess_nodes
 from meshd.daemon.tasks import task_group
-from meshd.scheduler.jobs.shard_runner import FETCH_NS
+from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Cid, NodeId

@@ -9,7 +9,7 @@ from meshd.apps.executor.worker.frames import HEADER, FrameKind, raw_frame
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.scheduler.jobs.shard_runner import FETCH_NS
+from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.stream import SEGMENT_BYTES_MAX
 from protocols.types import Cid, NodeId

@@ -10,7 +10,7 @@ from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import needs_one_accelerator
-from meshd.scheduler.jobs.acceptance import Durability
+from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import MeshError

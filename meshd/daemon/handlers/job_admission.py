@@ -22,8 +22,8 @@ from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.security import find_operator
 from meshd.host.jobfiles import validate
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
-from meshd.scheduler.jobs.verification import rule_of
+from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX, is_divisible
+from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,

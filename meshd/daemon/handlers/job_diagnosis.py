@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.directory import Directory
+from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
-from meshd.scheduler.jobs.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.job import DISPLACED, PREEMPTED
 from protocols.types import NodeId

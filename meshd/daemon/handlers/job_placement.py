@@ -27,10 +27,10 @@ from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_waits import counted
 from meshd.network.blobs.referrals import REFERRED_NS
 from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.coordinator.verification import sample_copies
 from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.ready_rows import ReadyRows
-from meshd.scheduler.jobs.verification import sample_copies
 from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of

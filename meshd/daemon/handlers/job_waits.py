@@ -20,9 +20,9 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region_windows import Need
 from meshd.routing.outages import FOREVER
 from meshd.routing.tolerances import PLACEMENT
-from meshd.scheduler.jobs import stages
-from meshd.scheduler.jobs.held_shard import RunState, expected_run_ns
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator import stages
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.holder.held_shard import RunState, expected_run_ns
 from meshd.scheduler.jobs.states import Phase, WaitReason
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.forecast import Booking

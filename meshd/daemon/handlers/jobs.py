@@ -77,9 +77,9 @@ from meshd.scheduler.jobs.attempts import (
     first_id,
     next_attempt_id,
 )
+from meshd.scheduler.jobs.coordinator.job_log import LogLine
+from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.identity import given_id, is_void
-from meshd.scheduler.jobs.job_log import LogLine
-from meshd.scheduler.jobs.shard_runner import RunState
 from meshd.scheduler.jobs.states import (
     JobRow,
     JobStatus,

@@ -39,7 +39,7 @@ from meshd.host.backup.home_files import RESTORED
 from meshd.network.forwarding.neighbours import Neighbour
 from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError

@@ -19,7 +19,7 @@ from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
 from meshd.network.files.names import name_fault
-from meshd.scheduler.jobs.verification import rule_of
+from meshd.scheduler.jobs.coordinator.verification import rule_of
 from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, RegionSpec, ShardSpec, StageSpec

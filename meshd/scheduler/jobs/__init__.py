@@ -1,15 +1,14 @@
 """Distributed execution of jobs: leasing shards to nodes, running them and collecting results.
 
-`scheduler` is the package's state machine, and dispatches each event and message to a component.
-Start with `coordinator`, which drives the jobs that this node leads. It uses `job` for the state of
-one job, `leases` to track which node holds each shard, and `stages` to decide which shards can
-start. The other components are:
+A node can have four roles in a job, and each role has a package:
 
-- `shard_runner` runs shards for coordinators, including the one on its own node.
-- `stealing` asks busy nodes for work when this node is idle.
-- `sink` fetches and stores the results whose destination is this node.
-- `replicator` replicates each job's record to several nodes with Raft.
+- The `coordinator` drives the job, and decides where each shard runs.
+- A `guardian` stores a copy of the job's record. The coordinator is the guardian that leads.
+- A `holder` has the lease on a shard, and runs it.
+- The `sink` fetches and stores the results.
 
-`services` builds stateful programs on top of these, by running each step as a job. In messages and
-arguments, the node that coordinates a job is called its "scheduler".
+The roles usually run on different nodes, so they talk only by messages. What they share, such as
+`states` and `identity`, lies beside them. So does what joins the roles of one node: `scheduler` is
+the state machine that dispatches each event to a role, and `services` runs each step of a stateful
+program as a job. In messages and arguments, a job's coordinator is called its "scheduler".
 """

@@ -19,12 +19,13 @@ import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
 from meshd.core.refusals import refusal
-from meshd.scheduler.jobs.coordinator import JobCoordinator
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
-from meshd.scheduler.jobs.sink import FETCH_NS, Sink
-from meshd.scheduler.jobs.split import CHILD_MESSAGE_NS, can_split
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
+from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
 from protocols.children import (

@@ -21,9 +21,9 @@ from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ReportJ
 from meshd.orbits.sky.cities import CITIES
 from meshd.orbits.sky.regions import RADIUS_KM, SUNLIT, kind_of
 from meshd.scheduler.jobs.attempts import attempt_number
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.replicated_rows import result_from
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JOB_ROW, JobStatus, JobView, Phase, ShardRow
 from protocols.errors import UNREADABLE

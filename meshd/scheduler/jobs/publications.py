@@ -30,7 +30,7 @@ from meshd.core import (
 )
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.held_shard import Lease
+from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.jobs.unsettled import (

@@ -34,14 +34,14 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, next_attempt
+from meshd.scheduler.jobs.coordinator.store import persist_first
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
-from meshd.scheduler.jobs.replicator import GUARD_PORT
 from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown, inquiry_rows
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
-from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by, operator_of
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, Messenger
 from meshd.scheduler.replication.state import END_KEY

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.scheduler.jobs.attempts import attempt_ids
-from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.replication.state import PART_BYTES
 from protocols.guard import Row

@@ -19,14 +19,14 @@ from meshd.base.waits import Backoff
 from meshd.core import Effect, Persist
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.store import persist_first
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.identity import IDENTITY_MARK
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog
-from meshd.scheduler.jobs.replicator import JobReplicator
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
-from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger

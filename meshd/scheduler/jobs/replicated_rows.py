@@ -1,6 +1,6 @@
 """Conversion between a job and the write-once rows that Raft replicates for it.
 
-The leader encodes its `ActiveJob` as rows. Followers validate the rows before they store them, and
+The leader encodes its job as rows. Followers validate the rows before they store them, and
 a newly elected leader rebuilds the job from them.
 """
 
@@ -9,11 +9,11 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.states import (
     JobRow,
     JobStatus,
@@ -34,7 +34,7 @@ from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
 from protocols.errors import UNREADABLE
 from protocols.guard import Incarnation, Row, Term
 from protocols.job import Requester
-from protocols.types import JobId, NodeId
+from protocols.types import Cid, Instant, JobId, NodeId
 
 JOB_KEY = "job/"
 """Key prefix of the numbered rows that hold the job as submitted, split into pieces by size."""
@@ -65,6 +65,42 @@ first leader's epochs are 1, 2, 3 and so on.
 """
 
 
+class LedJob(Protocol):
+    """What the leading guardian needs to know of the job that its node coordinates."""
+
+    @property
+    def name(self) -> JobId:
+        """The job's id."""
+
+    @property
+    def row(self) -> JobRow:
+        """The job's stored record."""
+
+    @property
+    def shards(self) -> Sequence[ShardRow]:
+        """The stored records of the job's shards and of their copies."""
+
+    @property
+    def failed(self) -> Iterable[int]:
+        """The shards that have failed for good."""
+
+    @property
+    def deadline(self) -> Instant:
+        """The job's deadline on the node's steady clock."""
+
+    @property
+    def running(self) -> bool:
+        """Whether the job is still running."""
+
+    @property
+    def blobs(self) -> list[Cid]:
+        """The blobs that a new leader needs in order to continue the job."""
+
+    @property
+    def copied_bytes(self) -> int:
+        """The number of bytes that a new guardian must fetch."""
+
+
 class JobEnd(LastFieldOptional, frozen=True):
     """The replicated record of a job's final status, error code and end time."""
 
@@ -81,7 +117,7 @@ _founders = msgspec.msgpack.Decoder(dict[Node_, Incarnation])
 # --- written by the leader ------------------------------------------------------------------------
 
 
-def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
+def job_to_rows(job: LedJob) -> dict[str, bytes]:
     """Encode a job and its delivered results as the rows to replicate."""
     job_row, shards = without_backups(job.row, job.shards)
     data = encode_job_row(job_row)
@@ -107,7 +143,7 @@ def without_backups(row: JobRow, shards: Sequence[ShardRow]) -> tuple[JobRow, Se
     return replace(row, copies=()), own
 
 
-def failed_rows(job: ActiveJob, shards: Iterable[int]) -> dict[str, bytes]:
+def failed_rows(job: LedJob, shards: Iterable[int]) -> dict[str, bytes]:
     """Encode shards that were given up as replicated rows, so that no later leader runs them."""
     rows = {}
     for shard in shards:
@@ -124,7 +160,7 @@ def abridged(message: str) -> str:
     return f"{message[: FAILED_MESSAGE_MAX // 4]}...{message[-FAILED_MESSAGE_MAX // 2 :]}"
 
 
-def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
+def result_rows(job: LedJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
     """Encode delivered shards as replicated rows, keyed by the job's current sink."""
     sink = len(job.row.sinks)
     return {
@@ -132,7 +168,7 @@ def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, byt
     }
 
 
-def sink_row(job: ActiveJob, sink: NodeId) -> dict[str, bytes]:
+def sink_row(job: LedJob, sink: NodeId) -> dict[str, bytes]:
     """Return the replicated row that makes `sink` the job's next sink."""
     return {f"{SINK_KEY}{len(job.row.sinks) + 1}": sink.encode()}
 
@@ -311,7 +347,7 @@ def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
 def view_of(name: JobId, rows: Mapping[str, bytes]) -> JobView:
     """Build a status snapshot of a job from its replicated rows, as any guardian can."""
     row = job_row_from(rows)
-    return ActiveJob.of(name, row, row.home or NodeId(""), shards_of(rows, row, 1)).view()
+    return JobView(name, row, row.current_sink(NodeId("")), tuple(shards_of(rows, row, 1)))
 
 
 def _result_key(sink: int, shard: int | str) -> str:

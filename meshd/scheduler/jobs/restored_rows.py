@@ -16,9 +16,10 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.attempts import RETRYABLE
+from meshd.scheduler.jobs.coordinator.store import shard_key
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import is_task, is_turn
 from meshd.scheduler.jobs.replicated_rows import job_row_from, shards_of
-from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
@@ -33,7 +34,6 @@ from meshd.scheduler.jobs.states import (
     encode_job_row,
     shard_rows,
 )
-from meshd.scheduler.jobs.store import shard_key
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
 from protocols.appended import shortened

@@ -53,30 +53,30 @@ from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
-from meshd.scheduler.jobs.batches import accepts_batches
 from meshd.scheduler.jobs.child_host import ChildHost
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.batches import accepts_batches
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.setbacks import Damage
+from meshd.scheduler.jobs.coordinator.store import persist_first
+from meshd.scheduler.jobs.guardian.acceptance import Durability
+from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT, JobReplicator
+from meshd.scheduler.jobs.holder.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.stealing import WorkStealing
 from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
     identity_of,
     is_void,
     meant_by_id,
 )
-from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.removals import JobRemovals
-from meshd.scheduler.jobs.replica import ReplicatedJob
-from meshd.scheduler.jobs.replicator import GUARD_PORT, JobReplicator
-from meshd.scheduler.jobs.result_retention import ResultRetention
-from meshd.scheduler.jobs.setbacks import Damage
-from meshd.scheduler.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink.result_retention import ResultRetention
+from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
-from meshd.scheduler.jobs.stealing import WorkStealing
-from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger

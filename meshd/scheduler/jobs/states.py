@@ -146,6 +146,10 @@ class JobRow(LastFieldOptional, frozen=True):
         """The date by which the job must end, as its home's clock had it at the submission."""
         return self.submitted_at + round(self.spec.deadline_s * SECOND)
 
+    def current_sink(self, default: NodeId) -> NodeId:
+        """Return the node that collects the results, or `default` if the row names none."""
+        return self.sinks[-1] if self.sinks else self.spec.sink or self.home or default
+
 
 class ShardRow(LastFieldOptional, frozen=True):
     """The persistent state of one shard or verification copy, including its lease.

@@ -17,7 +17,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.blobs.choice import SOURCE_FAULTS
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.sink import FETCH_NS
+from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing import origin_rows
 from meshd.scheduler.standing.member import RELEASE_NS
 from meshd.scheduler.standing.origin_rows import (

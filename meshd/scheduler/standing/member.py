@@ -42,10 +42,10 @@ from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
 from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
+from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.sink import FETCH_NS
-from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
 from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow

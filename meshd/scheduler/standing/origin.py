@@ -37,10 +37,10 @@ from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.identity import identity_of, untagged
-from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import job_specs
-from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.collection import Collection
 from meshd.scheduler.standing.courier import Courier, answer_due

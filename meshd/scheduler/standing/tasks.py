@@ -32,8 +32,8 @@ from meshd.network.files.published import REPAIR_WAIT_NS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.identity import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing.duty import Duty, Repair, TaskRow
 from meshd.scheduler.standing.removals import Removals
 from protocols.bounds import DEADLINE_S_MAX

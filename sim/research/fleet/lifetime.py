@@ -18,7 +18,7 @@ from meshd.orbits.sky import WALKER_EPOCH, Shell, shells_of
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S
 from meshd.orbits.sky.secular import propagator_of_shells
 from meshd.orbits.sky.timescale import DAY, FloatArray
-from meshd.scheduler.jobs.verification import rule_of
+from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.power.radiation import ANOMALY, ANOMALY_STRENGTH, BELT_KM, upset_probability
 from protocols.types import SECOND
 from sim.report.plotting import BLUE, GREY, Axes, Plot, legend

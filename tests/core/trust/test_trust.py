@@ -44,7 +44,7 @@ from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from protocols.certificate import ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.errors import ProtocolError
 from protocols.gossip import Records

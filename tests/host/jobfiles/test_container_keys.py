@@ -13,7 +13,7 @@ from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
-from meshd.scheduler.jobs.offers import options_of
+from meshd.scheduler.jobs.coordinator.offers import options_of
 from protocols.errors import InputError
 from protocols.features import NODE_FEATURES, V5, V5_FEATURES, features_of, unsupported
 from protocols.jobspec import JobSpec, ShardSpec

@@ -18,7 +18,7 @@ from meshd.host.workers.image_options import parse_signal
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.sandbox.support import kernel_support
-from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX, JobLog
+from meshd.scheduler.jobs.coordinator.job_log import LOG_CHARS_MAX, JobLog
 from protocols.jobspec import RunOptions
 from protocols.types import SECOND, NodeId
 

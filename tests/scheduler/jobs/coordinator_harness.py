@@ -17,7 +17,7 @@ from meshd.core import (
 )
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.states import JobStatus, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import JobCancelled, JobRetried, Persist
-from meshd.scheduler.jobs import departed, incarnation
-from meshd.scheduler.jobs.acceptance import Durability
-from meshd.scheduler.jobs.incarnation import GuardianMemory
-from meshd.scheduler.jobs.replica import LAPSE_NS
-from meshd.scheduler.jobs.replicator import MESSAGE_LIFETIME_NS
+from meshd.scheduler.jobs.guardian import departed, incarnation
+from meshd.scheduler.jobs.guardian.acceptance import Durability
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.replica import LAPSE_NS
+from meshd.scheduler.jobs.guardian.replicator import MESSAGE_LIFETIME_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, LEARNER_NS
 from protocols.guard import RequestVote

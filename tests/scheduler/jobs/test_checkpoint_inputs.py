@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import BlobStored, BlobWanted
-from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.guardian.replicator import BecameLeader
 from meshd.scheduler.jobs.replicated_rows import job_to_rows
-from meshd.scheduler.jobs.replicator import BecameLeader
 from protocols.cid import cid_of
 from protocols.guard import CheckpointAvailable
 from protocols.job import Accept, CheckpointSaved, Finished, Input, Offer, inputs_digest

@@ -6,7 +6,7 @@ import msgspec
 
 from meshd.core import BlobWanted
 from meshd.scheduler.jobs.child_host import ChildHost
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.children import CHILD_MARK
 from protocols.cid import cid_of
 from protocols.job import ResultReady

@@ -14,10 +14,10 @@ from meshd.core import (
     ShardCheckpointed,
     StopShard,
 )
-from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.guardian.replicator import BecameLeader
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS, job_to_rows
-from meshd.scheduler.jobs.replicator import BecameLeader
-from meshd.scheduler.jobs.shard_runner import ShardRunner
 from meshd.scheduler.jobs.states import Phase
 from protocols.job import (
     Accept,

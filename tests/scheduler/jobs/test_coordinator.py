@@ -16,9 +16,9 @@ from meshd.core import (
     Persist,
     ReportJob,
 )
-from meshd.scheduler.jobs import coordinator as limits
-from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.leases import FAILURES_MAX
+from meshd.scheduler.jobs.coordinator import coordinator as limits
+from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.coordinator.leases import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement.explain import FIRST
 from protocols.job import (
@@ -337,7 +337,7 @@ def test_same_job_twice_is_refused_and_jobs_are_bounded(
 
 
 def test_ended_jobs_are_forgotten_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.store.ENDED_MAX", 2)
+    monkeypatch.setattr("meshd.scheduler.jobs.coordinator.store.ENDED_MAX", 2)
     harness = CoordinatorHarness()
     spec = msgspec.msgpack.encode(JobSpec("n", "command", (ShardSpec(),)))
     deleted = []
@@ -350,7 +350,7 @@ def test_ended_jobs_are_forgotten_oldest_first(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_jobs_of_workers_are_forgotten_before_older_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.store.ENDED_MAX", 2)
+    monkeypatch.setattr("meshd.scheduler.jobs.coordinator.store.ENDED_MAX", 2)
     coordinator = CoordinatorHarness().coordinator
     for number in range(4):
         spec = JobSpec("n", "command", (ShardSpec(),), piped=number > 0)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.core import PayloadArrived
-from meshd.scheduler.jobs.replicator import GUARD_PORT
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of, status_at, submit

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from meshd.scheduler.jobs import replica_table, replicator
-from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.guardian import replica_table, replicator
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.state import RaftOutput
 from protocols.jobspec import PlacementSpec

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.scheduler.jobs.attempts import next_attempt
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.split import can_split
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, job_row_from, job_to_rows, shards_of
-from meshd.scheduler.jobs.split import can_split
 from meshd.scheduler.jobs.states import JobRow, JobStatus, Phase, ShardRow
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec

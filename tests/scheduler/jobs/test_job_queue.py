@@ -11,7 +11,7 @@ import pytest
 from msgspec import UNSET
 
 from meshd.core import JobCancelled, JobSubmitted, RunShard
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, WaitReason
 from meshd.scheduler.placement.fair_share import HALF_LIFE_NS, USERS_MAX, FairShare
 from meshd.scheduler.placement.queue_room import QUEUE_MAX

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.core import JobCancelled
 from meshd.scheduler.jobs.attempts import ATTEMPTS_MAX, attempt_ids
-from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND, JobId

@@ -10,10 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import JobCancelled, RunShard
-from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.jobs.lifecycle import TRANSITIONS, JobEvent, JobState
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.sink_failover import LOST_NS
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobRow, JobStatus, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId, NodeId

@@ -10,9 +10,10 @@ from meshd.core import JobCancelled, JobForgotten, JobRetried, NodeForgotten
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import Retention
 from meshd.network.files import published
-from meshd.scheduler.jobs import removal_log, result_retention, sink
-from meshd.scheduler.jobs.guardian_needs import GuardianNeeds
+from meshd.scheduler.jobs import removal_log
+from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.sink import result_retention, sink
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.job import Requester
 from protocols.jobspec import PlacementSpec

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Persist
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import Finished, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, NodeId

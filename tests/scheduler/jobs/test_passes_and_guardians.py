@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from meshd.scheduler.jobs import replicator
-from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant, JobId

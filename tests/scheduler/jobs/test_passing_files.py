@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobStored, Persist, StatementAccepted
-from meshd.scheduler.jobs import offers as offering
-from meshd.scheduler.jobs.lease_grants import FILES_NOT_PASSED
-from meshd.scheduler.jobs.requests import request_for
+from meshd.scheduler.jobs.coordinator import offers as offering
+from meshd.scheduler.jobs.coordinator.lease_grants import FILES_NOT_PASSED
+from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of

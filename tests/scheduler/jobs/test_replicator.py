@@ -8,8 +8,8 @@ import pytest
 
 from meshd.node.node import NodeConfig
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.replica import LAPSE_NS
-from meshd.scheduler.jobs.sink_failover import LOST_NS
+from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
+from meshd.scheduler.jobs.guardian.replica import LAPSE_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS

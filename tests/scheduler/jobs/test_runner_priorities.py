@@ -14,7 +14,7 @@ from meshd.core import (
     ShardFinished,
     StopShard,
 )
-from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from protocols.job import (
     DISPLACED,

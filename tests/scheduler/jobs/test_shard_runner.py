@@ -14,8 +14,8 @@ from meshd.core import (
     ShardFinished,
     StopShard,
 )
-from meshd.scheduler.jobs import admission as limits
-from meshd.scheduler.jobs.shard_runner import NO_WORK, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder import admission as limits
+from meshd.scheduler.jobs.holder.shard_runner import NO_WORK, ShardRunner, WorkPolicy
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from protocols.job import (
     Accept,

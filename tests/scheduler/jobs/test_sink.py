@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, PayloadOffered, Persist, ReportJob
-from meshd.scheduler.jobs import sink as limits
-from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.sink import sink as limits
+from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import JobMessage, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, JobId, NodeId

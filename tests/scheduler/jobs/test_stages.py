@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import Effect, Persist
-from meshd.scheduler.jobs import coordinator as booking
-from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX
-from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.leases import FAILURES_MAX
+from meshd.scheduler.jobs.coordinator import coordinator as booking
+from meshd.scheduler.jobs.coordinator.job_log import LOG_CHARS_MAX
+from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.coordinator.leases import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.job import (
     Accept,

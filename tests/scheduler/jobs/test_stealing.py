@@ -7,7 +7,12 @@ from msgspec.structs import replace
 
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.stealing import REPROPOSE_NS, REQUESTS_MAX, STEAL_BACKOFF, WorkStealing
+from meshd.scheduler.jobs.holder.stealing import (
+    REPROPOSE_NS,
+    REQUESTS_MAX,
+    STEAL_BACKOFF,
+    WorkStealing,
+)
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS, LoadTable
 from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import Limits, PlacementSpec

@@ -9,10 +9,11 @@ import pytest
 
 from meshd.core import JobCancelled, JobForgotten, JobRetried, JobSubmitted
 from meshd.core.storage import Retention
-from meshd.scheduler.jobs import removals, result_retention
+from meshd.scheduler.jobs import removals
 from meshd.scheduler.jobs.removal_log import REMOVER_ROW
 from meshd.scheduler.jobs.removals import LATE_NS, REMOVAL_ROW
-from meshd.scheduler.jobs.result_retention import EXPIRED_ROW, NEWEST_NS
+from meshd.scheduler.jobs.sink import result_retention
+from meshd.scheduler.jobs.sink.result_retention import EXPIRED_ROW, NEWEST_NS
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase, result_rows
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of

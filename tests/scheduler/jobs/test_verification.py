@@ -11,9 +11,8 @@ from hypothesis import strategies as st
 
 from meshd.core import Effect, Persist
 from meshd.host.workers.child.sketch import sketch_of
-from meshd.scheduler.jobs import verification as verify
-from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
-from meshd.scheduler.jobs.verification import (
+from meshd.scheduler.jobs.coordinator import verification as verify
+from meshd.scheduler.jobs.coordinator.verification import (
     DUPLICATE,
     SINGLE,
     VotingRule,
@@ -21,6 +20,7 @@ from meshd.scheduler.jobs.verification import (
     rule_of,
     sample_copies,
 )
+from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement import reputation as limits
 from meshd.scheduler.placement.reputation import Reputation
 from protocols.cid import cid_of

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from meshd.core import JobCancelled
-from meshd.scheduler.jobs.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
 from tests.scheduler.jobs.guarded_jobs import (

@@ -2,7 +2,7 @@
 
 from meshd.base.intake.functions import UserFunction
 from meshd.orbits.sky import WALKER_EPOCH
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.types import MILLISECOND, SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, submit_job

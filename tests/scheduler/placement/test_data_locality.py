@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs.coordinator import stages
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.gangs import gangs_of
-from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.states import JobRow, ShardRow
 from meshd.scheduler.placement import holders

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.cid import cid_of
 from protocols.features import IMAGE, NODE_FEATURES, V4
 from protocols.jobspec import Image, JobSpec, PlacementSpec, PlatformImage, ShardSpec, StageSpec

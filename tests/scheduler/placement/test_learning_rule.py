@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from meshd.base.intake.functions import UserFunction, functions_in
 from meshd.orbits.sky import WALKER_EPOCH
 from meshd.orbits.sunlight import SunlightProfile
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.own_rule import PlacementNode, check_placement
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from meshd.core import Publish
-from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.placement.candidates import Candidate
 from protocols.errors import ProtocolError
 from protocols.record import Beacon, Record, Statement, read

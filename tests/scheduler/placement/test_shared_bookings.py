@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.estimates import OVERRUN_MAX, RuntimeEstimates
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.shared_bookings import BOOKINGS_GAP_NS, SharedBookings

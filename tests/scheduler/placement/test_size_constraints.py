@@ -10,7 +10,7 @@ from meshd.apps.executor.pool import room_for
 from meshd.core import StatementAccepted
 from meshd.node.node import NodeConfig
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
 from meshd.scheduler.placement.node_loads import QUEUE_MAX

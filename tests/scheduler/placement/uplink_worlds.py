@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.features import NODE_FEATURES, V5
 from protocols.jobspec import StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND

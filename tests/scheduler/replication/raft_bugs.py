@@ -6,7 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
 from meshd.scheduler.replication.leader import FollowerProgress
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode

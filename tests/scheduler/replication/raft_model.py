@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.replication import state as raft_state
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode

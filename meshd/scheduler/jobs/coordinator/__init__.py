@@ -1,0 +1,12 @@
+"""The role of the node that leads a job.
+
+Start with `coordinator`. It uses `job` for the state of one job, `leases` to track which node holds
+each shard, and `stages` to decide which shards can start.
+"""
+
+from meshd.base.old_names import moved_name
+
+
+def __getattr__(name: str) -> object:
+    """Return what earlier releases had in this module."""
+    return moved_name(__name__, name)

@@ -1,0 +1,790 @@
+"""The coordinator, which drives each job that this node leads from submission to its end.
+
+`JobCoordinator` handles a job's events, such as its submission, a report on a shard, a node failure
+or a Raft commit. `dispatcher` finds nodes for waiting shards and sends the offers. The states of
+a job are in `lifecycle`, and the life cycle of an individual lease is in `leases`.
+
+State is persisted before any message that depends on it is sent. For a replicated job, results and
+the end of the job take effect only once a quorum has stored them (`apply_replication`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from random import Random
+
+from msgspec.structs import replace
+
+from meshd.base.intake.functions import CODE as BAD_FUNCTION
+from meshd.base.intake.functions import UserFunction
+from meshd.core import (
+    BlobFailed,
+    BlobStored,
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    JobSubmitted,
+    Note,
+    PayloadLost,
+    ReportJob,
+)
+from meshd.core.storage import DAMAGED
+from meshd.network.blobs.repairs import Repairs
+from meshd.routing.router import Router
+from meshd.scheduler.jobs import attempts
+from meshd.scheduler.jobs.coordinator import stages
+from meshd.scheduler.jobs.coordinator.backups import Backups
+from meshd.scheduler.jobs.coordinator.batches import ShardBatcher
+from meshd.scheduler.jobs.coordinator.dispatcher import BATCHED, ShardDispatcher
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job_log import JobLog
+from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
+from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.requests import may_move, request_for
+from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
+from meshd.scheduler.jobs.coordinator.split import can_split
+from meshd.scheduler.jobs.coordinator.splitter import Splitter
+from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
+from meshd.scheduler.jobs.coordinator.verification import sample_copies
+from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
+from meshd.scheduler.jobs.guardian.replicator import (
+    QUORUM_LOST,
+    BecameLeader,
+    IdTaken,
+    JobReplicator,
+    LostLeadership,
+    QuorumLost,
+    ReplicationEvent,
+    ReplicationReady,
+    RowsCommitted,
+)
+from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
+from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.replicated_rows import (
+    end_of,
+    end_row,
+    job_row_from,
+    result_rows,
+    results_of,
+    shards_of,
+    sinks_of,
+)
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, JobWait, Phase, job_specs
+from meshd.scheduler.placement.broker import ResourceBroker
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.estimates import claimed_ns, sort_of
+from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
+from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.scout import Scout
+from protocols.children import ChildReport
+from protocols.job import (
+    JOB_END_CODES,
+    JOB_ENDED,
+    RESULTS_LOST,
+    Accept,
+    Bid,
+    Finished,
+    Leased,
+    Overdue,
+    Renew,
+    Requester,
+    ResultStored,
+    ResultUnavailable,
+    ShardMessage,
+    Yield,
+)
+from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+
+JOBS_MAX = 10_000
+"""Maximum number of running jobs that one node coordinates at a time."""
+
+REVOKED = "revoked"
+"""The code of a job that was cancelled because the certificate of its origin was revoked."""
+
+RESTORED_NS = 30 * SECOND
+"""Time after a coordinator restart in which holders of intermediate outputs must renew leases."""
+
+
+class JobCoordinator:
+    """Accepts jobs, leases their shards to nodes, and decides when each job has ended.
+
+    A shard that fails or loses its node is retried on its own, without affecting the others. A job
+    ends when its last result is delivered, when it fails or is cancelled, or at its deadline.
+
+    Args:
+        is_revoked: Returns whether a node's certificate has been revoked, which cancels its jobs.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        rng: Random,
+        replicator: JobReplicator | None = None,
+        zones: ZoneDirectory | None = None,
+        placement: UserFunction | None = None,
+        is_revoked: Callable[[NodeId], bool] = lambda node: False,
+        repairs: Repairs | None = None,
+        ownership: Ownership | None = None,
+    ) -> None:
+        self._me = me
+        self._is_revoked = is_revoked
+        self._ownership = ownership or Ownership(me)
+        self._rng = rng
+        self._loads = loads
+        self._replicator = replicator
+        """The Raft replication of job records, or None if jobs are never replicated."""
+        self.store = JobStore(me, router.steady)
+        rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
+        self._leases = Leases(me, router, loads, self.store, replicator, rule, repairs)
+        self._sink_failover = SinkFailover(
+            me, router, self.store, self._leases, replicator, is_revoked
+        )
+        self._constraints = constraints = PlacementConstraints(router)
+        transfer_costs = TransferCosts(me, router)
+        self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
+        voters = LastVoters(loads, constraints)
+        batcher = None if rule else ShardBatcher(router, loads, constraints)
+        self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
+        self.queue = waits.queue
+        self._dispatcher = ShardDispatcher(
+            self.store, self._leases, self.broker, voters, batcher, waits
+        )
+        self._backups = Backups(self.store, self._leases, loads, self.broker, constraints)
+        self._accepting: dict[JobId, ActiveJob] = {}
+        """The strict submissions that are not durable yet."""
+        self._pinning: dict[Cid, dict[JobId, None]] = {}
+        """The jobs whose requests for each blob have neither succeeded nor failed yet."""
+        self.scout = scout = Scout(me, "o", router, zones, rng)
+        self._splitter = (
+            None
+            if zones is None
+            else Splitter(me, router, self.store, self._leases, replicator, zones, scout, rng)
+        )
+        """The part that runs jobs in child jobs, or None outside a lattice."""
+
+    def view(self) -> tuple[JobView, ...]:
+        """Return a snapshot of every job that this node coordinates, including ended jobs."""
+        return tuple(job.view() for job in self.store.jobs.values())
+
+    def names(self) -> Collection[JobId]:
+        return self.store.jobs.keys()
+
+    def find(self, name: JobId) -> JobView | None:
+        job = self.store.jobs.get(name)
+        return job.view() if job else None
+
+    def is_undecided(self, name: JobId) -> bool:
+        """Return whether a strict submission may still be either accepted or withdrawn."""
+        end = self._replicator.proposed_end(name) if self._replicator else None
+        job = self.store.jobs.get(name)
+        return bool(job and job.awaits_acceptance) or (end is not None and end.code == WITHDRAWN)
+
+    def wait_of(self, name: JobId, now: Instant) -> JobWait | None:
+        """Return a job's place in this node's queue, or None if none of its shards waits there."""
+        job = self.store.running.get(name)
+        return self.queue.wait_of(job, now) if job else None
+
+    def log(self, name: JobId) -> JobLog:
+        """Return a job's buffered log output, which is empty if the job is unknown."""
+        job = self.store.jobs.get(name)
+        return job.log if job else JobLog()
+
+    def placement_of(self, name: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
+        """Return when a shard was last placed and how the candidates ranked; None if unknown."""
+        explanation = self.broker.explain(name, shard)
+        job = self.store.jobs.get(name)
+        if job and shard < len(job.watches) and (at := job.watches[shard].batched_at):
+            holder = job.shards[shard].holder
+            return at, [RankedCandidate(holder, None, False, True, BATCHED)] if holder else []
+        if explanation is None:
+            return None
+        placed_at, candidates = explanation
+        reasons = job.watches[shard].reasons if job and shard < len(job.watches) else {}
+        return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
+
+    def next_deadline(self) -> Instant | None:
+        times = (self.store.next_deadline(), self.broker.next_deadline())
+        return min((at for at in times if at is not None), default=None)
+
+    # --- commands from the local node -----------------------------------------------------------
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Resume the running jobs found in the stored rows after a restart."""
+        effects: list[Effect] = []
+        for job in self.store.restore(rows):
+            if job.running:
+                self._leases.await_claims(job, now)
+                for shard, _ in job.rows_held():
+                    job.expect(shard, now + RESTORED_NS, job.deadline)
+                effects += [*self._pin(job), *self._leases.checkpoints.restore(job)]
+                effects.append(ReportJob(job.name, "restored"))
+                if self._replicator and not self._is_replicated(job):
+                    effects += self._replicator.replicate(job, now, accepted=True)
+                if self._replicator and self._replicator.is_switching_sink(job):
+                    job.apply(JobEvent.SINK_PROPOSED)
+                if self._replicator and self._replicator.proposed_end(job.name):
+                    self.store.begin_ending(job, JobEvent.STOPPED)
+                effects += self._settle(job, now)
+        return effects
+
+    def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
+        """Persist a new job, start replicating it and begin to place its shards.
+
+        The job is reported as "accepted" immediately, or once its guardians have it if it is
+        replicated. It is "refused" with "job-exists" if the id is in use, with "book-full" if
+        `JOBS_MAX` jobs are running, or with "withdrawn" if a strict submission has timed out.
+        """
+        if code := self._submit_refusal(event.job):
+            return [ReportJob(event.job, "refused", code=code)]
+        effects = self.store.forget_oldest()
+        spec = job_specs.decode(event.spec)
+        copies = sample_copies(spec.verify, len(spec.shards), self._rng)
+        row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
+        row = replace(row, user=event.user or None, ahead_ns=self.store.steady.ahead_ns or None)
+        row = replace(row, owner=self._ownership.owner(self._me))
+        if event.given_id and stem_of(event.given_id) != event.given_id:
+            row = replace(row, long_id=event.given_id)
+        job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
+        return [*effects, *self._start(job, now)]
+
+    def retry(self, view: JobView, now: Instant, damaged: Collection[int] = ()) -> list[Effect]:
+        """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
+
+        The attempt is reported under its own id, as in `submit`. Other jobs are left alone, except
+        a completed job with `damaged` results, whose shards run again.
+        """
+        name = attempts.next_attempt_id(view)
+        is_spoilt = bool(damaged) and view.row.status is JobStatus.COMPLETED
+        if (
+            name is None
+            or not (view.row.status in attempts.RETRYABLE or view.row.is_restored or is_spoilt)
+            or is_void(view)
+        ):
+            return []
+        if code := self._submit_refusal(name):
+            return [ReportJob(name, "refused", code=code)]
+        effects = self.store.forget_oldest()
+        row, shards = attempts.next_attempt(view, self._me, now, damaged)
+        job = self.store.add(
+            name, replace(row, ahead_ns=self.store.steady.ahead_ns or None), shards
+        )
+        _mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
+        delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
+        effects += [self.store.keep_shard(job, number) for number in delivered]
+        return [*effects, *self._start(job, now)]
+
+    def _submit_refusal(self, name: JobId) -> str:
+        """Return the code with which a new job of this id is refused, or "" if it may start."""
+        is_replica = self._replicator is not None and self._replicator.is_replicated(name)
+        if name in self.store.jobs or is_replica:
+            return JOB_EXISTS
+        return "book-full" if len(self.store.running) >= JOBS_MAX else ""
+
+    def _start(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Persist a job that has just been added, replicate it and place its waiting shards.
+
+        A strict submission is neither accepted nor placed until it is durable.
+        """
+        spec = job.row.spec
+        is_strict = job.state is JobState.ACCEPTING
+        if is_strict:
+            self._accepting[job.name] = job
+        job.place_by(now)
+        costs = self.broker.transfer_costs
+        for manifest, parts in (spec.parts or {}).items():
+            costs.set_size(manifest, costs.size_bytes(parts))
+        self._sink_failover.review(job, now)
+        effects: list[Effect] = [self.store.keep_job(job)]
+        at_once = costs.size_bytes(spec.cids) <= LIGHT_BYTES
+        job.on_sized(0 if at_once else costs.size_bytes(set(spec.cids)))
+        replicated: list[Effect] = []
+        if self._replicator:
+            replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
+        if not self._is_replicated(job) and not is_strict:
+            effects.append(ReportJob(job.name, "accepted"))
+        # Send the offers first, because running the shards takes longer than replicating the job.
+        return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
+
+    def cancel(self, name: JobId, now: Instant, by: Requester | None = None) -> list[Effect]:
+        """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
+        job = self.store.running.get(name)
+        return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now, by=by)
+
+    def forget(self, name: JobId) -> list[Effect]:
+        """Delete an ended job and its stored rows. A running job is left alone."""
+        job = self.store.jobs.get(name)
+        if job is None or not job.has_ended:
+            return []
+        self.broker.forget(name, len(job.shards))
+        return self.store.drop(job)
+
+    # --- messages from holders and sinks --------------------------------------------------------
+
+    def on_message(self, source: NodeId, message: ShardMessage, now: Instant) -> list[Effect]:
+        """Handle a message about one shard from the node that holds it or from the job's sink.
+
+        A message with a stale epoch, or from the wrong node, is rejected with an error code.
+        """
+        job = self.store.jobs.get(message.job)
+        if isinstance(message, Finished):
+            if job is not None and job.staged:
+                self._loads.on_output_made(source, (message.job, message.shard), now)
+            self._loads.on_ended(source, (message.job, message.shard))
+            self.on_load_changed(source, now)
+        if job is not None and source == job.sink:
+            self._sink_failover.on_heard(job, now)
+        refusal = _refusal(job, source, message)
+        if job is None or refusal:
+            note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
+            if isinstance(message, Accept | Finished):
+                return [note, *self._leases.refuse(job, source, message, refusal, now)]
+            return [note]
+        if isinstance(message, ResultUnavailable) and message.code == RESULTS_LOST:
+            return persist_first(self._sink_failover.on_results_lost(job, now))
+        if self._splitter and job.split and not isinstance(message, ResultUnavailable):
+            if isinstance(message, ResultStored):
+                self._splitter.on_stored(job, message, now)
+            return []
+        if isinstance(message, ResultStored) and self._is_replicated(job):
+            return self._propose_result(job, message, now)
+        if isinstance(message, Finished) and message.code == "ok":
+            self._learn(job, source, message, now)
+        effects = self._leases.on_message(job, source, message, now)
+        effects += self._dispatcher.on_report(job, source, message, now)
+        if job.overdue and isinstance(message, Overdue | Finished):
+            effects += self._backups.review(job, now)
+        return persist_first([*effects, *self._advance(job, now)])
+
+    def _learn(self, job: ActiveJob, node: NodeId, finished: Finished, now: Instant) -> None:
+        """Learn from a successful run how long such work takes, and how fast its node is."""
+        row = job.shards[finished.shard]
+        shard = job.spec_of(finished.shard)
+        if finished.output is not None and job.consumers[job.shard_of(finished.shard)]:
+            self.broker.transfer_costs.set_size(finished.output, finished.output_bytes)
+            for archive in finished.out_files or ():
+                self.broker.transfer_costs.set_size(archive, finished.out_files_bytes or 0)
+        if row.phase is not Phase.FINISHED and not row.resumed_ns:
+            work = job.row.spec.work(shard)
+            self._backups.on_finished(job, node, finished, now)
+            self._loads.on_ran(node, sort_of(work), claimed_ns(work, shard), finished.wall_ns, now)
+            took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
+            self.broker.learn(job.row.spec, shard, took_ns)
+            job.on_measured(took_ns)
+
+    def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
+        """Take the outcomes that the host of a child job reports, unless the child was given up."""
+        if self._splitter is None:
+            return []
+        job, effects = self._splitter.on_report(source, report, now)
+        return persist_first([*effects, *self._advance(job, now)]) if job else []
+
+    def on_renewal(self, source: NodeId, renew: Renew, now: Instant) -> list[Effect]:
+        """Extend the leases that a node has renewed, and reject or adopt any that are not
+        current.
+        """
+        effects: list[Effect] = []
+        for lease in renew.leases:
+            job = self.store.jobs.get(lease.job)
+            refusal = _refusal(job, source, lease)
+            if job is None or refusal:
+                effects += self._leases.refuse(job, source, lease, refusal, now)
+            elif job.shards[lease.shard].phase is Phase.FINISHED:
+                self._sink_failover.on_result_waiting(job, now)
+                effects += self._leases.announce_result(job, lease.shard, now)
+            elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
+                effects += self._leases.on_accept(job, lease.shard, source, now)
+            else:
+                effects += self._leases.on_renewal(job, lease, now)
+        return persist_first(effects)
+
+    def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:
+        """Discard a result that lacks a valid receipt, and reassign its shard to another node."""
+        job = self.store.jobs.get(finished.job)
+        if job is None or _refusal(job, source, finished):
+            return []
+        if job.shards[finished.shard].phase not in (Phase.OFFERED, Phase.HELD):
+            return []
+        expired = self._leases.expire(job, finished.shard, now, is_trusted=False)
+        return persist_first([*expired, *self._advance(job, now)])
+
+    def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
+        """Pass a probed node's bid to the broker, and offer any shards that are now placed."""
+        if bid.code == "queue-full":
+            self._waits.on_full(source, now)
+        self.broker.on_bid(source, self._loads.corrected(source, bid, now), now)
+        return persist_first(self._dispatcher.offer_placed(now))
+
+    def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
+        """Move a queued shard to the idle node that its holder proposes (work stealing).
+
+        The proposal is ignored if the shard must stay where it is, a user's rule placed it, the
+        node is not eligible, or a gap in contact would delay the result from there.
+        """
+        job = self.store.jobs.get(proposal.job)
+        number = proposal.shard
+        node = proposal.node
+        if job is None or _refusal(job, source, proposal) or not job.allows(JobEvent.LEASE_GRANTED):
+            return []
+        spec = job.row.spec
+        shard = job.spec_of(number)
+        work = spec.work(shard)
+        if (
+            job.shards[number].phase is not Phase.HELD
+            or not may_move(job, number, node, now)
+            or self.broker.rule is not None
+            or self._loads.speeds.slowness(node, now) > self._loads.speeds.slowness(source, now)
+            or self._constraints.permanent_reasons(spec, (node,), work)
+            or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
+            or not self._loads.accepts(node, work.kind, job.sink, now)
+        ):
+            return []
+        move = self.broker.move(request_for(job, work, [number]), source, node, now)
+        if move is None:
+            return []
+        effects = self._leases.reclaim(job, number, "moved", now)
+        effects += self._leases.grant(job, number, node, now, move.lot, move.booking)
+        return persist_first(effects)
+
+    # --- other events and timers ----------------------------------------------------------------
+
+    def on_load_changed(self, node: NodeId, now: Instant) -> None:
+        """Call the jobs that wait for a node, if it has room again."""
+        if self.queue and self._loads.has_room(node, now):
+            self.queue.on_room(node, now)
+
+    def on_packet_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
+        """Handle the loss of an offer or a result announcement.
+
+        A shard whose offer was lost is placed again by the next call to `wake`.
+        """
+        for job in self.store.begun().values():
+            shard = job.take_sent(lost.packet)
+            if shard is not None:
+                effects = self._leases.on_packet_lost(job, shard, lost, now)
+                return [*effects, *(self._settle(job, now) if job.failure_code else [])]
+        return []
+
+    def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
+        """React to the failure detector's new verdict on a node.
+
+        If the node is "gone", its shards are reassigned without waiting for their leases to expire.
+        If it has missed a pass, so are those that another node would deliver before it could. If it
+        is a job's sink, the wait for it begins or ends.
+        """
+        effects: list[Effect] = []
+        is_gone = verdict == "gone"
+        begun = self.store.begun()
+        for job in [j for j in self.store.running.values() if j.sink == node or j.name in begun]:
+            if node == job.sink:
+                self._sink_failover.review(job, now, is_declared_gone=is_gone)
+            if verdict == "alive" or job.name not in begun:
+                continue
+            shards = [number for number, row in job.rows_held() if row.holder == node]
+            if not is_gone:
+                shards = self._dispatcher.worth_copying(job, node, shards, now)
+            for shard in shards:
+                effects += self._leases.expire(job, shard, now)
+            effects += self._advance(job, now) if shards else []
+        return persist_first(effects)
+
+    def on_revocation(self, now: Instant) -> list[Effect]:
+        """Cancel the jobs that were submitted at nodes whose certificates have been revoked."""
+        jobs = [job for job in self.store.running.values() if self._has_revoked_origin(job)]
+        return persist_first([effect for job in jobs for effect in self._settle(job, now)])
+
+    def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
+        """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
+        self.broker.transfer_costs.set_size(stored.cid, stored.size)
+        self._pinning.pop(stored.cid, None)
+        return self._leases.checkpoints.on_blob_stored(stored.cid, now)
+
+    def on_blob_failed(self, failed: BlobFailed, now: Instant) -> None:
+        """Handle a failed fetch, and fail any job whose own files are missing from this node.
+
+        The job ends at the next timer, once all of its requests for blobs have been made.
+        """
+        self._leases.checkpoints.on_blob_failed(failed.cid)
+        for name in self._pinning.pop(failed.cid, ()):
+            if job := self.store.jobs.get(name):
+                job.on_unpinned(failed.cid)
+            if job and job.running and failed.code == "blob-missing":
+                job.fail(DAMAGED if self._leases.damage.was_damaged(failed.cid) else failed.code)
+                job.place_by(now)
+
+    def wake(self, now: Instant) -> list[Effect]:
+        """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
+        self.broker.wake(now)
+        effects: list[Effect] = []
+        due = self.store.take_due(now)
+        # Expire leases first, so that no new offer refers to an output that has been lost.
+        for job in due:
+            for shard in job.expired(now) if now < job.deadline else ():
+                effects += self._leases.on_timer(job, shard, now)
+        effects += self._dispatcher.offer_placed(now)
+        woken: set[JobId] = set()
+        # A job that finds room calls the next in the queue, which is then due as well.
+        while due := [job for job in (*due, *self.store.take_due(now)) if job.name not in woken]:
+            for job in sorted(due, key=self.queue.rank):
+                if job.running and job.name not in woken:
+                    effects += self._wake(job, now)
+                woken.add(job.name)
+        return persist_first(effects)
+
+    def _wake(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        if job.awaits_acceptance and job.has_timed_out(now):
+            return self._end(job, JobStatus.CANCELLED, WITHDRAWN, now)
+        if job.deadline <= now:
+            return self._end(job, JobStatus.FAILED, "deadline", now)
+        effects = self._sink_failover.on_timeout(job, now) if job.has_timed_out(now) else []
+        if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
+            self._sink_failover.review(job, now)
+            job.readmit(now)  # Nodes that were full may have capacity by now.
+        if job.backups_at is not None and job.backups_at <= now:
+            effects += self._backups.review(job, now)
+        return [*effects, *self._advance(job, now)]
+
+    # --- replicated jobs ------------------------------------------------------------------------
+
+    def apply_replication(self, now: Instant, *, is_start: bool = False) -> list[Effect]:
+        """Apply the Raft commits and leadership changes that occurred since the last call."""
+        effects: list[Effect] = []
+        for job in self._newly_durable() if self._accepting else ():
+            job.on_accepted()
+            self._sink_failover.review(job, now)
+            effects += [ReportJob(job.name, "accepted"), *self._advance(job, now)]
+        while self._replicator and (events := self._replicator.take_events()):
+            for event in events:
+                # A restored node keeps ended jobs that it does not lead (see `recovery`).
+                known = self.store.jobs.get(event.job) if is_start else None
+                if known and known.has_ended and isinstance(event, LostLeadership):
+                    continue
+                effects += self._on_replication(event, now)
+        return persist_first(effects)
+
+    def _on_replication(self, event: ReplicationEvent, now: Instant) -> list[Effect]:
+        if isinstance(event, BecameLeader):
+            return self._take_over(event, now)
+        job = self.store.jobs.get(event.job)
+        if job is None:
+            return []
+        match event:
+            case ReplicationReady():
+                return [ReportJob(job.name, "accepted")]
+            case RowsCommitted(rows=rows):
+                return self._on_committed(job, rows, now)
+            case IdTaken():
+                row = replace(job.row, status=JobStatus.FAILED, code=JOB_EXISTS, ended_at=now)
+                return [
+                    *self._close(job, row, now),
+                    ReportJob(job.name, "refused", code=JOB_EXISTS),
+                ]
+            case LostLeadership():
+                self.broker.cancel(job.name)
+                self.queue.remove(job, now)
+                for number, held in job.rows_held():
+                    self._loads.on_ended(held.holder or self._me, (job.name, number))
+                unpinned = [] if job.has_ended else self._unpin(job)
+                dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
+                return [*dropped, *self._end_children(job, now), *unpinned]
+            case QuorumLost():
+                row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
+                return self._close(job, row, now)
+
+    def _is_replicated(self, job: ActiveJob) -> bool:
+        return self._replicator is not None and self._replicator.is_replicated(job.name)
+
+    def _newly_durable(self) -> list[ActiveJob]:
+        """Return the strict submissions that may now be accepted."""
+        waiting = self._accepting.items()
+        self._accepting = {name: job for name, job in waiting if job.state is JobState.ACCEPTING}
+        return [job for job in self._accepting.values() if self._is_durable(job)]
+
+    def _is_durable(self, job: ActiveJob) -> bool:
+        return not self._replicator or self._replicator.durability(job.name, job.row.spec).is_safe
+
+    def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
+        """Propose a result that the sink has stored to the job's Raft group.
+
+        If it is the last result, the end of the job is proposed in the same commit.
+        """
+        row = job.shards[stored.shard]
+        if self._replicator is None or row.phase is not Phase.FINISHED:
+            return []
+        job.on_answered(stored.shard)  # The commit may have to wait.
+        shard = job.shard_of(stored.shard)
+        rows = result_rows(job, {shard: row.delivered(stored)})
+        if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):
+            self.store.begin_ending(job, JobEvent.FINISHED)
+            self.queue.remove(job, now)
+            rows |= end_row(replace(job.row, status=JobStatus.COMPLETED, ended_at=now))
+        return self._replicator.propose(job.name, rows, now)
+
+    def _on_committed(self, job: ActiveJob, rows: dict[str, bytes], now: Instant) -> list[Effect]:
+        """Apply newly committed rows: changes of sink, delivered results and the job's end."""
+        effects: list[Effect] = []
+        for number, sink in sinks_of(rows).items():
+            if number > len(job.row.sinks):
+                effects += self._sink_failover.switch_sink(job, sink, now)
+        for shard, row in results_of(rows, job.row).items():
+            effects += self._leases.deliver(job, job.shard_of(shard), row, now)
+        ended = end_of(job.row, rows)
+        if ended.status is not JobStatus.RUNNING:
+            return [*effects, *self._close(job, ended, now)]
+        return [*effects, *self._advance(job, now)]
+
+    def _take_over(self, event: BecameLeader, now: Instant) -> list[Effect]:
+        """Start coordinating a job after this node has become the leader of its Raft group.
+
+        Shards that no node claims within the claim window are placed again.
+        """
+        known = self.store.jobs.get(event.job)
+        if known is not None:  # This node led the job before a restart and is resuming it.
+            return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
+        row = job_row_from(event.rows)
+        row = replace(row, owner=self._ownership.owner(row.home, row.owner))
+        if row.home != self._me:  # The deadline is a date, which a doubtful jump must not reach.
+            steady = self.store.steady
+            row = replace(row, ahead_ns=steady.ahead_ns - (now - steady.earliest(now)) or None)
+        job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
+        self._leases.await_claims(job, now)
+        effects: list[Effect] = [self.store.keep_job(job)]
+        self._sink_failover.review(job, now)
+        _mark_delivered(job, results_of(event.rows, row))
+        effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
+        effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
+        return [*effects, *self._pin(job), *self._advance(job, now)] if job.running else effects
+
+    def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
+        """Record the checkpoints fetched as a follower, so that shards can resume from them."""
+        keep = self._leases.checkpoints.keep
+        return [effect for checkpoint in event.checkpoints for effect in keep(checkpoint)]
+
+    # --- one job --------------------------------------------------------------------------------
+
+    def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """End the job if it has completed or failed; otherwise place its waiting shards if due."""
+        effects = self._settle(job, now)
+        if job.search_at is None or job.search_at > now:
+            return effects
+        self._leases.review_absent(job, now)
+        effects += self._leases.review_inputs(job, now)
+        if job.failure_code or job.is_exhausted:
+            return persist_first([*effects, *self._settle(job, now)])
+        if self._splitter and self._splitter.takes(job):
+            self.queue.remove(job, now)
+            self._sink_failover.on_result_waiting(job, now)
+            effects += self._splitter.advance(job, now)
+            return persist_first([*effects, *self._settle(job, now)])
+        effects += self._dispatcher.place(job, now)
+        if job.unplaceable_count and job.waiting and not can_split(job.row.spec):
+            effects += self.scout.search(job.row.spec.placement, now, now, now + job.next_run_ns)
+        has_failed = job.failure_code == BAD_FUNCTION
+        return persist_first([*effects, *(self._settle(job, now) if has_failed else [])])
+
+    def _end_children(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        return self._splitter.end(job, now) if self._splitter else []
+
+    def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """End a running job if it has failed, its origin is revoked or all results are there."""
+        if not job.running:
+            return []
+        if self._has_revoked_origin(job):
+            return self._end(job, JobStatus.CANCELLED, REVOKED, now)
+        if job.failure_code:
+            return self._end(job, JobStatus.FAILED, job.failure_code, now)
+        if not job.allows(JobEvent.FINISHED):
+            return []
+        if job.count[Phase.DELIVERED] == len(job.shards):
+            return self._end(job, JobStatus.COMPLETED, "", now, JobEvent.FINISHED)
+        if job.is_exhausted:
+            code = job.shards[min(job.failed)].code
+            return self._end(job, JobStatus.FAILED, code, now, JobEvent.FINISHED)
+        return []
+
+    def _has_revoked_origin(self, job: ActiveJob) -> bool:
+        return self._is_revoked(job.row.home or self._me)
+
+    def _pin(self, job: ActiveJob) -> list[Effect]:
+        """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
+        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
+        guardians = self._replicator.members_of(job.name) if self._replicator else ()
+        source, *others = [node for node in guardians if node != self._me] or [self._me]
+        for cid in job.blobs:
+            self._pinning.setdefault(cid, {})[job.name] = None
+        return [BlobWanted(cid, source, lifetime_ns, others=tuple(others)) for cid in job.blobs]
+
+    def _unpin(self, job: ActiveJob) -> list[Effect]:
+        for cid in job.blobs if self._pinning else ():
+            self._pinning.get(cid, {}).pop(job.name, None)
+            if not self._pinning.get(cid):
+                self._pinning.pop(cid, None)
+        return [BlobUnwanted(cid) for cid in job.pinned_blobs]
+
+    def _end(
+        self,
+        job: ActiveJob,
+        status: JobStatus,
+        code: str,
+        now: Instant,
+        cause: JobEvent = JobEvent.STOPPED,
+        by: Requester | None = None,
+    ) -> list[Effect]:
+        """End a job immediately or, if it is replicated, propose the end to its Raft group."""
+        row = replace(job.row, status=status, code=code, ended_at=now, cancelled_by=by)
+        self.store.begin_ending(job, cause)
+        self.queue.remove(job, now)
+        if self._replicator and self._is_replicated(job):
+            return self._replicator.propose(job.name, end_row(row), now)
+        return self._close(job, row, now)
+
+    def _close(self, job: ActiveJob, row: JobRow, now: Instant) -> list[Effect]:
+        """Make the end of a job final: persist and report it, and release its leases and blobs."""
+        if not job.allows(JobEvent.CLOSED):  # After a restart, Raft reports an earlier end again.
+            return []
+        reports = [ReportJob(job.name, row.status.value, code=row.code)]
+        if job.awaits_acceptance:
+            reports.append(ReportJob(job.name, "refused", code=row.code))
+        effects: list[Effect] = [self.store.end(job, row), *reports]
+        if row.cancelled_by is not None:
+            effects.append(Note("job-cancelled", {"job": job.name, **row.cancelled_by.log_fields}))
+        code = row.code if row.code in JOB_END_CODES else JOB_ENDED
+        for shard, _ in job.rows_held():
+            effects += self._leases.release(job, shard, code, now)
+        self.broker.cancel(job.name)
+        self.queue.remove(job, now)
+        return [*effects, *self._end_children(job, now), *self._unpin(job)]
+
+
+def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
+    """Mark the rows as delivered that these results, which the sink already has, make needless."""
+    for shard in map(job.shard_of, results):  # A group's first rows include verification copies.
+        for other in stages.releasable_rows(job, shard):
+            if job.shards[other].phase is not Phase.DELIVERED:
+                job.put(other, job.shards[other].to(Phase.DELIVERED))
+
+
+def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:
+    """Return the code with which a message about a shard is rejected, or "" if it is valid.
+
+    This is the fencing check: the message must carry the row's current epoch and come from the node
+    entitled to send it, which is the lease holder or the sink.
+    """
+    if job is None:
+        return "unknown-job"
+    if job.has_ended:
+        return JOB_ENDED
+    if message.shard >= len(job.shards):
+        return "unknown-shard"
+    row = job.shards[message.shard]
+    if message.epoch != row.epoch:
+        return "stale-epoch"
+    is_of_sink = isinstance(message, ResultStored | ResultUnavailable)
+    if is_of_sink and job.consumers[job.shard_of(message.shard)]:
+        return "unknown-shard"  # An intermediate output goes to other shards, never to the sink.
+    return "" if source == (job.sink if is_of_sink else row.holder) else "not-the-holder"

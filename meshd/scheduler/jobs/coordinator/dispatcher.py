@@ -1,0 +1,210 @@
+"""Finds nodes for the waiting shards of a job, by auction or in batches, and offers them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+
+from meshd.core import Effect, Note
+from meshd.scheduler.jobs.coordinator import offers, stages
+from meshd.scheduler.jobs.coordinator.batches import ShardBatcher, is_tiny
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
+from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.requests import request_for
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
+from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
+from meshd.scheduler.placement.request import Lot, PlacementRequest
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
+from protocols.errors import InputError
+from protocols.job import Accept, Decline, Finished, ShardMessage
+from protocols.jobspec import JobSpec, StageSpec
+from protocols.types import SECOND, Instant, JobId, NodeId
+
+OFFERS_MAX = 64
+"""Maximum number of one job's shards that are being placed or awaiting acceptance at a time.
+
+Thousands of simultaneous offers would keep the mesh busy for so long that they would time out and
+be sent again.
+"""
+
+OFFERS_AHEAD_MAX = 512
+"""Maximum number of one job's offers that wait for a contact. They do not count as outstanding."""
+
+NEXT_OFFERS_NS = SECOND // 10
+"""Maximum delay before the next round of offers for a job that has too many shards for
+one round.
+"""
+
+BATCHED = "sent in a batch of tiny shards: the node was running out of work"
+"""The placement explanation shown for a shard that was offered in a batch, without an auction."""
+
+
+class ShardDispatcher:
+    """Asks the broker for nodes for waiting shards, and offers each shard to the chosen node."""
+
+    def __init__(
+        self,
+        store: JobStore,
+        leases: Leases,
+        broker: ResourceBroker,
+        voters: LastVoters,
+        batcher: ShardBatcher | None,
+        waits: WaitPolicy,
+    ) -> None:
+        self._waits = waits
+        self._batcher = batcher
+        self._voters = voters
+        self._store = store
+        self._leases = leases
+        self._broker = broker
+
+    def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Start placing the job's shards that are ready to run, by auction or in batches."""
+        job.on_attempt()
+        backlogged = self._leases.backlogged(now)
+        if times := [at for node, at in backlogged.items() if job.unfinished[node]]:
+            self._waits.queue.remove(job, now)
+            job.place_by(min(times))
+            return []
+        if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
+            self._waits.queue.remove(job, now)
+            if job.waiting:
+                job.place_by(now + NEXT_OFFERS_NS)
+            is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
+            if not is_light:
+                return []
+            batches = self._batcher.recruit(job, self._broker.transfer_costs, now)
+            return self._offer_batches(job, batches, now)
+        groups = stages.by_work(job, self._due(job, now))
+        groups, effects = self._waits.admit(job, groups, now)
+        for work, shards in groups:
+            job.on_requested(shards)
+            try:
+                effects += self._broker.request(self._request(job, work, shards), now)
+            except InputError as error:  # Only a user's placement rule raises this.
+                job.fail(error.code)
+                effects.append(Note(error.code, {"job": job.name, "message": error.message}))
+        return [*effects, *self.offer_placed(now)]
+
+    def worth_copying(
+        self, job: ActiveJob, holder: NodeId, shards: list[int], now: Instant
+    ) -> list[int]:
+        """Return those shards of a suspect behind a gap that another node would deliver sooner."""
+        rows = [shard for shard in shards if self._leases.may_return(job, shard, now)]
+        chosen: list[int] = []
+        for work, group in stages.by_work(job, rows):
+            bookings = {shard: job.watches[shard].booking for shard in group}
+            ends_at = {
+                shard: booking.ends_at if booking else now for shard, booking in bookings.items()
+            }
+            chosen += self._broker.sooner_elsewhere(
+                self._request(job, work, group), holder, ends_at, now
+            )
+        return chosen
+
+    def _request(
+        self, job: ActiveJob, work: JobSpec | StageSpec, shards: list[int]
+    ) -> PlacementRequest:
+        return request_for(
+            job,
+            work,
+            shards,
+            is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
+            is_owed=self._waits.queue.shares.is_owed(job.user),
+            behind=self._waits.shards_beside(job, shards),
+        )
+
+    def on_report(
+        self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
+    ) -> list[Effect]:
+        """Speed up further offers once all pending offers are accepted or a batch is finished."""
+        if isinstance(report, Decline):
+            self._waits.charge(job, report.shard, now, is_refund=True)
+        if self._batcher is None or not job.waiting or not job.running:
+            return []
+        if is_tiny(job):
+            if isinstance(report, Finished) and report.code == "ok" and now >= job.claims_until:
+                job.on_placeable()
+                job.place_by(now + NEXT_OFFERS_NS)
+                return self._offer_batches(job, self._batcher.refill(job, node, now), now)
+        elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
+            # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
+            is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
+            if is_long and not job.unplaceable_count:
+                job.place_by(now)
+        return []
+
+    def _offer_batches(
+        self, job: ActiveJob, batches: Iterable[tuple[NodeId, list[int]]], now: Instant
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        lot = Lot(job.run_ns)
+        for node, shards in batches:
+            effects += dict.fromkeys(push for i in shards for push in offers.pushed(job, i, node))
+            for shard in shards:
+                effects += self._leases.grant(job, shard, node, now, lot)
+                job.watches[shard].on_batched(now)
+                self._waits.charge(job, shard, now)
+        return effects
+
+    def _ahead(self, job: ActiveJob) -> int:
+        """Return the number of a job's offers that wait for a pass, in custody or unsent."""
+        return len(job.offered_ahead) + len(self._broker.deferred(job.name))
+
+    def _due(self, job: ActiveJob, now: Instant) -> list[int]:
+        """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
+        if len(job.waiting) <= OFFERS_MAX or job.gangs:
+            return stages.rows_to_place(job)
+        outstanding = job.count[Phase.OFFERED] - self._ahead(job)
+        room = max(0, OFFERS_MAX - len(job.being_placed) - outstanding)
+        rows = stages.rows_to_place(job, room + 1) if room else []
+        if not room or len(rows) > room:
+            job.place_by(now + NEXT_OFFERS_NS)
+        return rows[:room]
+
+    def offer_placed(self, now: Instant) -> list[Effect]:
+        """Send offers for the shards that the broker has placed, and schedule retries for
+        the rest.
+        """
+        effects: list[Effect] = []
+        by_job: dict[JobId, list[ShardPlacement]] = {}
+        for placement in self._broker.take_placements(now):
+            by_job.setdefault(placement.job, []).append(placement)
+        for name, placements in by_job.items():
+            job = self._store.running.get(name)
+            if job is None:
+                continue
+            for index, placement in enumerate(placements):
+                if placement.node is None:
+                    voter = self._voters.choose(job, placement.shard, now)
+                    placements[index] = dataclasses.replace(placement, node=voter)
+                effects += self._offer(job, placements[index], now)
+            if job.is_verified:
+                job.place_by(now)  # Place the verification copies next, on different nodes.
+            unplaced = [placement.shard for placement in placements if placement.node is None]
+            for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
+                effects += self._leases.release_gang(job, gang, now)
+            if unplaced:
+                effects += self._waits.on_unplaced(job, unplaced, now)
+            else:
+                self._waits.on_placed(job, [placement.shard for placement in placements], now)
+        return effects
+
+    def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:
+        shard = placement.shard
+        node = placement.node
+        job.on_decided(shard)
+        if node is None or not stages.may_start(job, shard):
+            return []
+        if shard not in job.gangs and (room_at := self._leases.backlogged(now).get(node)):
+            job.place_by(room_at)
+            return []
+        job.watches[shard].on_auctioned(placement.begins_at)
+        pushed = offers.pushed(job, shard, node)
+        granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
+        self._waits.charge(job, shard, now)
+        return [*pushed, *granted]

@@ -1,0 +1,107 @@
+"""The published inputs of shards: where to fetch them from, and when they count as lost.
+
+A published file cannot be recomputed. A holder that is out of contact is waited for, but one that
+has been declared dead, or has left, gets only the time that a reboot takes. That time does not
+run while an outage of the holder, or a partition of this node, can explain the silence.
+"""
+
+from __future__ import annotations
+
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.timing import FETCH_NS
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+
+HOLDER_GONE = "holder-gone"
+"""The code of a shard whose published input is only on nodes that are gone."""
+
+RETURN_NS = 5 * MINUTE
+"""Time for which shards wait for the only holder of their input after it is found to be gone."""
+
+RETURN_BY_PASS_NS = 24 * HOUR
+"""Time for which shards wait for such a holder if only a pass can show that it is back."""
+
+REVIEW_MIN_NS = 2 * SECOND
+"""Shortest delay before a shard's missing holder is looked for again."""
+
+REVIEW_MAX_NS = MINUTE
+"""Longest delay before a shard's missing holder is looked for again."""
+
+
+class HeldInputs:
+    """Finds a node that still has the published input of a shard."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._missed: dict[NodeId, tuple[Instant, Instant]] = {}
+        """The issue time of each missing holder's presence, and the start of the wait for it."""
+
+    def source(self, job: ActiveJob, number: int) -> NodeId | None:
+        """Return the holder of a row's input or, if that is gone, another node that has a copy."""
+        shard = job.spec_of(number)
+        if not shard.held_by or shard.input is None:
+            return None
+        nodes = (shard.held_by, *self._router.blob_holders.of(shard.input))
+        return next((node for node in nodes if not self._is_gone(node)), None)
+
+    def is_lost(self, job: ActiveJob, number: int) -> bool:
+        """Return whether a row has a published input, and all of its holders are gone."""
+        return bool(job.spec_of(number).held_by) and self.source(job, number) is None
+
+    def hold_back(self, job: ActiveJob, number: int, now: Instant) -> bool:
+        """Keep a row with a lost input from placement, and return whether its holder may return."""
+        holder = job.spec_of(number).held_by
+        assert holder
+        member = self._router.directory.members.get(holder)
+        issued_at = member.issued_at if member else 0
+        is_new = holder not in self._missed or self._missed[holder][0] != issued_at
+        is_excused = self._is_excused(holder, now)
+        if is_new or is_excused:
+            self._missed[holder] = (issued_at, now)
+        waited_ns = now - self._missed[holder][1]
+        delay_ns = REVIEW_MAX_NS // 4 if is_excused else waited_ns // 8
+        job.await_holder(number, holder, now + min(max(REVIEW_MIN_NS, delay_ns), REVIEW_MAX_NS))
+        return waited_ns < self._patience_ns(job, holder, now)
+
+    def _is_gone(self, node: NodeId) -> bool:
+        """Return whether a node is gone. A retired node still has its own files."""
+        directory = self._router.directory
+        return node != directory.me and directory.is_gone(node)
+
+    def _is_excused(self, holder: NodeId, now: Instant) -> bool:
+        """Return whether a holder is in a planned outage, or this node may be the one cut off."""
+        directory = self._router.directory
+        gone = sum(node in directory.members for node in directory.gone)
+        return 2 * gone >= len(directory.members) or self._router.outages.is_away(holder, now)
+
+    def _patience_ns(self, job: ActiveJob, holder: NodeId, now: Instant) -> Duration:
+        """Return how long a job waits for a holder: no less than its retries of a fetch take."""
+        router = self._router
+        if router.outages.is_retired(holder, now):
+            return 0
+        reboot_ns = router.pace.stretch(max(RETURN_NS, job.row.spec.failures_max * FETCH_NS))
+        return max(reboot_ns, RETURN_BY_PASS_NS if router.is_intermittent(holder, now) else 0)
+
+    def on_unfetched(self, job: ActiveJob, number: int, code: str, message: str) -> bool:
+        """Record a row's failed fetch, and return whether it was of an input of a gone holder."""
+        shard = job.spec_of(number)
+        if not shard.held_by or not self._is_gone(shard.held_by):
+            return False
+        if shard.input is None or shard.input not in message:
+            return False
+        holders = self._router.blob_holders
+        if node := job.shards[number].holder:
+            holders.discard(shard.input, node)
+        if code == "blob-missing" and (source := self.source(job, number)):
+            holders.discard(shard.input, source)
+        return True
+
+    def describe_loss(self, job: ActiveJob, number: int) -> str:
+        """Return the message of a shard that fails with `HOLDER_GONE`, which names its file."""
+        shard = job.shard_of(number)
+        own = job.spec_of(number)
+        names = job.row.input_names
+        assert own.held_by
+        holder = self._router.directory.name_of(own.held_by)
+        file = names[shard] if names else own.input
+        return f"the input of shard {shard} ({file}) is only on {holder}, which is gone"

@@ -1,0 +1,658 @@
+"""The coordinator's in-memory state of one job.
+
+`ActiveJob` has one row for each shard of the job specification, in order, followed by one row for
+each redundant copy that is run to verify a result. A row (`ShardRow`) holds what must survive a
+restart. The `ShardWatch` with the same index holds the row's timers and other volatile state.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs.coordinator import verification
+from meshd.scheduler.jobs.coordinator.job_log import JobLog
+from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.shard_watch import ShardWatch
+from meshd.scheduler.jobs.coordinator.split import SplitState
+from meshd.scheduler.jobs.gangs import gangs_of
+from meshd.scheduler.jobs.ready_rows import ReadyRows
+from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
+
+PACKETS_MAX = 65_536
+"""Maximum number of sent offers and result announcements tracked per job to detect their loss.
+
+Beyond this number the oldest are forgotten.
+"""
+
+_UNFINISHED = (Phase.OFFERED, Phase.HELD)
+"""The phases in which a shard is assigned to a node that has not finished it yet."""
+
+
+class AbsentHolder(NamedTuple):
+    """A node for which a row is kept from placement."""
+
+    node: NodeId
+    due_at: Instant
+    """The time by which its claim should have arrived, or 0 if that is not known yet."""
+    review_at: Instant
+    """The time at which `due_at` is predicted again, or `due_at` itself."""
+
+
+@dataclass(slots=True)
+class ActiveJob:
+    """The state of one job on the node that coordinates it.
+
+    Other modules read its fields, and report what has happened through its methods. Only this
+    module changes them, which keeps the state, the counters and the timers consistent.
+    """
+
+    name: JobId
+    row: JobRow
+    sink: NodeId
+    deadline: Instant
+    """The mission time at which the job fails. It moves with each jump of this node's clock."""
+    shards: list[ShardRow]
+    """The job's rows: one for each shard, followed by one for each verification copy."""
+    watches: list[ShardWatch]
+    """The timers and other volatile state of each row, in the same order as `shards`."""
+    consumers: list[tuple[int, ...]]
+    """The shards that take each shard's output as an input, indexed by the producing shard."""
+    copies: list[list[int]]
+    """The numbers of the rows that run each shard: its own row, then its verification copies."""
+    results: int
+    """Number of shards whose output is a final result, that is, not an input of another shard."""
+    log: JobLog
+    state: JobState
+    state_until: Instant | None = None
+    """Time at which an ACCEPTING job is withdrawn, or the sink of one AWAITING_SINK is replaced."""
+    awaits_acceptance: bool = False
+    """Whether a strict submitter has not been told yet that the job is accepted or refused."""
+    gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
+    """A map from each pipeline shard to all shards of its pipeline, which are placed together."""
+    outputs: dict[int, tuple[Cid, tuple[Cid, ...] | None]] = field(default_factory=dict)
+    """The accepted output and other files of each finished shard, which have won any vote."""
+    place_at: Instant | None = None
+    """Time of the next attempt to place waiting shards, or None if none is scheduled."""
+    claims_until: Instant = 0
+    """End of the grace period after a takeover or restart, during which no shard is placed.
+
+    During this period, nodes can claim the shards that they are still running.
+    """
+    unplaceable_count: int = 0
+    """Number of consecutive placement attempts that found no node for at least one shard."""
+    unanswered: dict[int, Instant] = field(default_factory=dict)
+    """The time of the first unanswered announcement of each finished row, oldest first."""
+    sink_heard_at: Instant = 0
+    """Time from which the sink's silence counts, such as that of its latest message."""
+    failure_code: str = ""
+    """The error code with which the job must fail, or empty while it can still complete."""
+    failed: set[int] = field(default_factory=set)
+    """The shards of a job with `keep_going` that have failed for the last time."""
+    abandoned: set[int] = field(default_factory=set)
+    """The shards that will not run again: those in `failed`, and all that depend on them."""
+    packets: dict[PacketId, int] = field(default_factory=dict)
+    """The row that each sent offer or result announcement concerns, by packet id."""
+    waiting: dict[int, None] = field(default_factory=dict)
+    """The numbers of the rows that are not assigned to any node, as an ordered set."""
+    being_placed: set[int] = field(default_factory=set)
+    """The numbers of the rows for which the broker is currently choosing a node."""
+    offered_ahead: set[int] = field(default_factory=set)
+    """The numbers of the rows whose offers wait in custody for a contact."""
+    absent: dict[int, AbsentHolder] = field(default_factory=dict)
+    """The node for which each row is held back, such as its holder before a restart."""
+    count: Counter[Phase] = field(default_factory=Counter)
+    """Number of rows in each phase."""
+    stored: int = 0
+    """Number of final results that the current sink has confirmed, in any attempt at the job."""
+    unfinished: Counter[NodeId | None] = field(default_factory=Counter)
+    """Number of rows that each node has been offered and has not finished yet."""
+    run_ns: Duration = 0
+    """Moving average of the measured run time of the job's shards; 0 until one has finished."""
+    batch_sizes: dict[NodeId, int] = field(default_factory=dict)
+    """The latest batch size of each node that has been given a batch of this job's shards."""
+    overdue: dict[int, Instant] = field(default_factory=dict)
+    """The start of each run that its holder has reported as taking longer than expected."""
+    ready: ReadyRows = field(default_factory=ReadyRows)
+    """The waiting rows that may have their inputs, in the order of placement."""
+    backups_at: Instant | None = None
+    """Time at which the overdue runs are next considered for backup copies, or None."""
+    copied_bytes: int = 0
+    """Total size of the blobs that each guardian copies, or 0 if that is small or unknown."""
+    stirred: dict[JobId, None] = field(default_factory=dict)
+    """The jobs whose timers may have changed. The store shares it with all of its jobs."""
+    split: SplitState | None = None
+    """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
+    unpinned: set[Cid] = field(default_factory=set)
+    """The job's blobs that this node could not get, and to which it thus has no reference."""
+    has_met_full_store: bool = False
+    """Whether any node has lacked room for the job, without which no row need be searched."""
+    _ends: list[tuple[Instant, int]] = field(default_factory=list)
+    """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
+
+    @classmethod
+    def of(
+        cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow], strict_ns: Duration = 0
+    ) -> ActiveJob:
+        """Build a job's in-memory state from its job row and shard rows.
+
+        Args:
+            me: This node, which becomes the sink if the row names no sink and no home node.
+            strict_ns: Time that a strict submission has to become durable, or 0 for another job.
+        """
+        spec = row.spec
+        consumers = _consumers(row.spec)
+        copies = [[shard] for shard in range(len(spec.shards))]
+        for number, shard in enumerate(row.copies, start=len(spec.shards)):
+            copies[shard].append(number)
+        job = cls(
+            name=name,
+            row=row,
+            sink=row.current_sink(me),
+            deadline=row.deadline,
+            shards=shards,
+            watches=[ShardWatch() for _ in shards],
+            consumers=consumers,
+            copies=copies,
+            results=sum(not takers for takers in consumers),
+            log=JobLog(),
+            state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
+            count=Counter(shard.phase for shard in shards),
+        )
+        idle = (number for number, each in enumerate(shards) if each.phase is Phase.WAITING)
+        job.waiting = dict.fromkeys(number for number in idle if not job.is_backup(number))
+        if strict_ns:
+            job.state = JobState.ACCEPTING
+            job.state_until = min(row.submitted_at + strict_ns, job.deadline)
+            job.awaits_acceptance = True
+        job.gangs = gangs_of(spec) if job.staged else {}
+        if job.staged:
+            job.ready.rank(spec, consumers)
+        for number in job.waiting:
+            job.ready.add(number, job.shard_of(number))
+        for shard in range(len(copies)):
+            job.settle_output(shard)
+            job.stored += shards[shard].phase is Phase.DELIVERED and not consumers[shard]
+            if spec.keep_going and shards[shard].failures >= spec.failures_max:
+                job.abandon(shard)
+        return job
+
+    @property
+    def running(self) -> bool:
+        """Whether the job's timers run, because its end has not been proposed."""
+        return self.allows(JobEvent.STOPPED)
+
+    @property
+    def user(self) -> str:
+        """The user whose share the job counts against. Each home has its own owner and users."""
+        return f"{self.row.home}/{self.row.user or ''}"
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job's end is final."""
+        return self.row.status is not JobStatus.RUNNING
+
+    @property
+    def staged(self) -> bool:
+        """Whether any shard of the job takes the output of another shard as an input."""
+        return self.results < len(self.consumers)
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the job has copies that vote on outputs. Any other copy is a backup."""
+        return bool(self.row.copies) and self.row.spec.verify != "none"
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether a shard has been given up, and every result that is still possible is stored."""
+        return bool(self.failed) and all(
+            shard in self.abandoned or self.shards[shard].phase is Phase.DELIVERED
+            for shard in reversed(range(len(self.consumers)))  # The last shards finish last.
+            if not self.consumers[shard]
+        )
+
+    @property
+    def blobs(self) -> list[Cid]:
+        """The CIDs of all files and inputs that the job specification refers to."""
+        return self.row.spec.cids
+
+    @property
+    def pinned_blobs(self) -> list[Cid]:
+        """The blobs that this node keeps until the job ends: its files and its checkpoints."""
+        files = (cid for cid in self.blobs if cid not in self.unpinned)
+        return [*files, *(row.saved for row in self.shards if row.saved is not None)]
+
+    @property
+    def holders(self) -> tuple[NodeId, ...]:
+        """The node that holds or has delivered each assigned row, with one entry per row."""
+        return tuple(row.holder for row in self.shards if row.holder is not None)
+
+    @property
+    def lack_of_room(self) -> tuple[NodeId, str] | None:
+        """A node for whose store a shard or a result waits, with its error code, or None."""
+        rows = zip(self.shards, self.watches, strict=True) if self.has_met_full_store else ()
+        waiting = (watch for row, watch in rows if row.phase in (Phase.WAITING, Phase.FINISHED))
+        return next((watch.full for watch in waiting if watch.full), None)
+
+    def view(self) -> JobView:
+        """Return an immutable snapshot of the job for status queries."""
+        unplaceable = self.unplaceable_count > 0
+        bookings = () if self.has_ended else tuple(watch.booking for watch in self.watches)
+        failover_at = self.state_until if self.state is JobState.AWAITING_SINK else None
+        rows = tuple(self.shards)
+        return JobView(self.name, self.row, self.sink, rows, unplaceable, bookings, failover_at)
+
+    # --- the job as a whole ---------------------------------------------------------------------
+
+    def on_stored(self, stirred: dict[JobId, None]) -> None:
+        """Report changes of this job's timers in `stirred` from now on."""
+        self.stirred = stirred
+        self._stir()
+
+    def _stir(self) -> None:
+        self.stirred[self.name] = None
+
+    def allows(self, event: JobEvent) -> bool:
+        """Return whether `event` may happen in the job's current state."""
+        return event in TRANSITIONS[self.state]
+
+    def apply(self, event: JobEvent) -> None:
+        """Make the transition for `event`, which must be allowed. A timeout ends with its state."""
+        assert self.allows(event), (self.name, self.state, event)
+        before = self.state
+        self.state = TRANSITIONS[before][event]
+        if self.state is not before:
+            self.state_until = None
+            self._stir()
+
+    def has_timed_out(self, now: Instant) -> bool:
+        """Return whether the job has been in its state for as long as it may."""
+        return self.state_until is not None and self.state_until <= now
+
+    def on_accepted(self) -> None:
+        self.apply(JobEvent.BECAME_DURABLE)
+        self.awaits_acceptance = False
+
+    def on_closed(self, row: JobRow) -> None:
+        """Make the end in `row` final."""
+        self.apply(JobEvent.CLOSED)
+        self.row = row
+        self.awaits_acceptance = False
+
+    def fail(self, code: str) -> None:
+        """Record that the job cannot complete, so that the coordinator ends it with `code`."""
+        self.failure_code = code
+        self._stir()
+
+    def on_unpinned(self, cid: Cid) -> None:
+        self.unpinned.add(cid)
+
+    def on_clock_jump(self, by_ns: Duration) -> None:
+        """Move the times at which the job fails or gives up its sink, since no time has passed."""
+        self.deadline = max(0, self.deadline + by_ns)
+        self.state_until = self.state_until and self.state_until + by_ns
+        self._stir()
+
+    def split_into(self, split: SplitState) -> None:
+        """Run the job's shards in child jobs from now on."""
+        self.split = split
+
+    # --- the sink -------------------------------------------------------------------------------
+
+    @property
+    def sink_silent_since(self) -> Instant | None:
+        """Time since which the sink owes an answer to an announcement, or None if it owes none."""
+        first = next(iter(self.unanswered.values()), None)
+        return None if first is None else max(first, self.sink_heard_at)
+
+    def on_announced(self, number: int, trip_ns: Duration, now: Instant) -> None:
+        """Record that a row's result was announced to the sink, which is `trip_ns` away."""
+        self.unanswered.setdefault(number, now)
+        watch = self.watches[number]
+        watch.announced_at = now
+        watch.announced_by = now + trip_ns
+        watch.deliveries += 1
+
+    def on_answered(self, number: int) -> None:
+        """Record that the sink is fetching a row's result, or has stored it."""
+        self.unanswered.pop(number, None)
+        self.watches[number].deliveries = 0
+
+    def on_sink_full(self, number: int, code: str, retry_at: Instant) -> None:
+        """Record that the sink has no room for a row's result, which its holder keeps meanwhile."""
+        self.has_met_full_store = True
+        self.on_answered(number)
+        self.watches[number].on_undelivered(self.sink, code, retry_at)
+
+    def on_holder_full(self, number: int, holder: NodeId, code: str, retry_at: Instant) -> None:
+        """Record that a row's holder had no room, and keep the row from it until `retry_at`."""
+        self.has_met_full_store = True
+        self.watches[number].on_full(holder, code)
+        self.watches[number].exclude(holder, retry_at, "had no room", code)
+
+    def excuse_sink(self, now: Instant) -> None:
+        """Count the sink's silence from `now`, because it has been heard or could not be."""
+        self.sink_heard_at = now
+
+    def on_sink_missed(self, replace_at: Instant) -> None:
+        """Wait for the sink until `replace_at`, unless an earlier wait ends sooner."""
+        self.apply(JobEvent.SINK_MISSED)
+        self.state_until = min(self.state_until or replace_at, replace_at)
+        self._stir()
+
+    def switch_sink(self, sink: NodeId, now: Instant) -> None:
+        """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
+        self.apply(JobEvent.SINK_COMMITTED)
+        self.row = replace(self.row, sinks=(*self.row.sinks, sink))
+        self.sink = sink
+        self.excuse_sink(now)
+        self.place_by(now)
+        for number, row in enumerate(self.shards):
+            if row.phase is Phase.DELIVERED:
+                self.put(number, row.unassigned(row.replaced + 1))
+                self.watches[number] = ShardWatch()
+            self._forget_announcements(number)
+        for shard in range(len(self.copies)):
+            self.settle_output(shard)
+
+    def _forget_announcements(self, number: int) -> None:
+        self.on_answered(number)
+        self.watches[number].forget_announcements()
+
+    # --- placement ------------------------------------------------------------------------------
+
+    def place_by(self, at: Instant) -> None:
+        """Schedule an attempt to place the waiting shards no later than `at`."""
+        self.place_at = at if self.place_at is None else min(self.place_at, at)
+        self._stir()
+
+    def on_attempt(self) -> None:
+        """Record that the scheduled attempt to place shards is being made."""
+        self.place_at = None
+        self._stir()
+
+    def on_requested(self, numbers: Iterable[int]) -> None:
+        """Record that the broker is choosing nodes for these rows."""
+        self.being_placed.update(numbers)
+
+    def on_decided(self, number: int) -> None:
+        """Record that the broker has chosen a node for a row, or found none."""
+        self.being_placed.discard(number)
+
+    def on_placeable(self) -> None:
+        """Reset the backoff of placement, because nodes take the job's shards."""
+        self.unplaceable_count = 0
+
+    def on_unplaceable(self, retry_at: Instant) -> None:
+        """Record that a shard has found no node, and put the next attempt off until `retry_at`."""
+        self.unplaceable_count += 1
+        self.place_at = retry_at
+        self._stir()
+
+    def on_queued(self) -> None:
+        """Record that shards wait behind another job, which has failed to find a node as well."""
+        self.unplaceable_count = max(2, self.unplaceable_count)
+
+    def readmit(self, now: Instant) -> None:
+        """Let the waiting rows go to the nodes whose exclusion has expired."""
+        watches = self.watches
+        for number in [number for number in self.waiting if watches[number].declined]:
+            watches[number].readmit(now)
+
+    def on_sized(self, copied_bytes: int) -> None:
+        """Record the total size of the blobs that each guardian copies."""
+        self.copied_bytes = copied_bytes
+
+    def on_measured(self, took_ns: Duration) -> None:
+        """Add the run time of a shard to the job's moving average."""
+        self.run_ns = max(1, (7 * (self.run_ns or took_ns) + took_ns) // 8)
+
+    def on_running(self, number: int, since: Instant) -> None:
+        """Record the start of a run that its holder has reported as overdue."""
+        if self.shards[number].phase is Phase.HELD:
+            self.overdue.setdefault(number, since)
+
+    def review_backups_at(self, at: Instant | None) -> None:
+        self.backups_at = at
+        self._stir()
+
+    def on_batch(self, node: NodeId, size: int) -> None:
+        self.batch_sizes[node] = size
+
+    def await_claim(self, number: int, until: Instant) -> None:
+        """Place no shard before `until`, because a node may still hold this row and claim it."""
+        self.watches[number].awaits_claim = True
+        self.claims_until = max(self.claims_until, until)
+        self._stir()
+
+    def await_holder(
+        self, number: int, holder: NodeId, due_at: Instant = 0, review_at: Instant | None = None
+    ) -> None:
+        """Hold a row back for the node that held it before a restart. See `AbsentHolder`."""
+        self.absent[number] = AbsentHolder(holder, due_at, min(due_at, review_at or due_at))
+        self._stir()
+
+    def stop_awaiting_holder(self, number: int) -> None:
+        self.absent.pop(number, None)
+        self._stir()
+
+    # --- shards and their rows ------------------------------------------------------------------
+
+    def shard_of(self, number: int) -> int:
+        """Return the shard that row `number` runs, which differs only for a verification copy."""
+        own = len(self.consumers)
+        return number if number < own else self.row.copies[number - own]
+
+    def is_backup(self, number: int) -> bool:
+        """Return whether a row is the backup copy of a slow shard, which is offered only once."""
+        return number >= len(self.consumers) and not self.is_verified
+
+    def spec_of(self, number: int) -> ShardSpec:
+        """Return the specification of the shard that row `number` runs."""
+        return self.row.spec.shards[self.shard_of(number)]
+
+    @property
+    def next_run_ns(self) -> Duration:
+        """The submitter's estimate of the run time of the first waiting shard, which must exist."""
+        shard = self.spec_of(next(iter(self.waiting)))
+        return round(self.row.spec.work(shard).estimate_s * shard.weight * SECOND)
+
+    def producer_of(self, shard: int) -> int | None:
+        """Return the number of the row whose holder has a shard's accepted output, or None."""
+        accepted = self.outputs.get(shard)
+        for number in self.copies[shard]:
+            row = self.shards[number]
+            if row.phase is Phase.FINISHED and (row.output, row.out_files) == accepted:
+                return number
+        return None
+
+    def result_of(self, shard: int) -> ShardRow | None:
+        """Return the row whose holder has a shard's accepted output, or None if there is none."""
+        number = self.producer_of(shard)
+        return None if number is None else self.shards[number]
+
+    def settle_output(self, shard: int) -> None:
+        """Update which output of a shard is accepted, by a vote if the shard has copies.
+
+        An accepted output does not change as long as a node still holds it.
+        """
+        if self.producer_of(shard) is not None:
+            return
+        self.outputs.pop(shard, None)
+        if len(self.copies[shard]) == 1:
+            if (row := self.shards[shard]).phase is Phase.FINISHED and row.output:
+                self._accept_output(shard, row.output, row.out_files)
+            return
+        rows = [self.shards[number] for number in self.copies[shard]]
+        made = [row for row in rows if row.phase is Phase.FINISHED and row.output]
+        agree = self.voting_rule(shard).agree
+        tolerance = self.row.spec.tolerance
+        output = verification.majority_output(made, agree, tolerance)
+        if output is not None:
+            self._accept_output(shard, output, verification.majority_files(made, output, agree))
+
+    def _accept_output(self, shard: int, output: Cid, files: tuple[Cid, ...] | None) -> None:
+        self.outputs[shard] = (output, files)
+        for consumer in self.consumers[shard]:
+            for number in self.copies[consumer]:
+                self.ready.add(number, consumer)
+
+    def voting_rule(self, shard: int) -> verification.VotingRule:
+        """Return the rule that says how many nodes must agree on this shard's output."""
+        if len(self.copies[shard]) == 1:
+            return verification.SINGLE
+        return verification.rule_of(self.row.spec.verify)
+
+    # --- changes --------------------------------------------------------------------------------
+
+    def put(self, number: int, row: ShardRow) -> None:
+        """Replace row `number`, and update everything that follows from its phase."""
+        before = self.shards[number].phase
+        holder = self.shards[number].holder
+        self.shards[number] = row
+        if row.phase is before:
+            return
+        self.offered_ahead.discard(number)
+        self.overdue.pop(number, None)
+        self._stir()
+        if before is Phase.FINISHED:
+            self._forget_announcements(number)
+        if row.phase in (Phase.WAITING, Phase.FINISHED):
+            self.watches[number].awaiting_input = False
+        self.unfinished[holder] -= before in _UNFINISHED
+        self.unfinished[row.holder] += row.phase in _UNFINISHED
+        self.count[before] -= 1
+        self.count[row.phase] += 1
+        if number < len(self.consumers) and not self.consumers[number]:
+            self.stored += (row.phase is Phase.DELIVERED) - (before is Phase.DELIVERED)
+        is_wanted = not self.is_backup(number) and self.shard_of(number) not in self.abandoned
+        if row.phase is Phase.WAITING and is_wanted:
+            self._wait(number)
+        else:
+            self.waiting.pop(number, None)
+
+    def _wait(self, number: int) -> None:
+        self.waiting[number] = None
+        self.ready.add(number, self.shard_of(number))
+
+    def lease(
+        self, number: int, holder: NodeId, *, is_ahead: bool = False, **changes: object
+    ) -> None:
+        """Lease a waiting row to `holder` under the next epoch, which the job's state must allow.
+
+        Args:
+            is_ahead: Whether the offer will wait in custody for a contact.
+        """
+        self.apply(JobEvent.LEASE_GRANTED)
+        self.put(number, self.shards[number].offered(holder, **changes))
+        if is_ahead:
+            self.offered_ahead.add(number)
+
+    def requeue(self, number: int, *, is_replaced: bool = False) -> None:
+        """Take a row away from its holder, and count that as a reassignment if `is_replaced`."""
+        row = self.shards[number]
+        self.put(number, row.unassigned(row.replaced + is_replaced))
+        self.settle_output(self.shard_of(number))
+
+    def abandon(self, shard: int) -> list[int]:
+        """Stop placing a failed shard and all that depend on it, and return their row numbers."""
+        self.failed.add(shard)
+        numbers = []
+        queue = [shard]
+        while queue:
+            if (shard := queue.pop()) not in self.abandoned:
+                self.abandoned.add(shard)
+                numbers += self.copies[shard]
+                queue += self.consumers[shard]
+        for number in numbers:
+            self.waiting.pop(number, None)
+            self.watches[number].awaits_claim = False
+        return numbers
+
+    def add_copy(self, shard: int) -> int:
+        """Append a row that runs a shard again, as a vote or a backup, and return its number."""
+        number = len(self.shards)
+        self.row = replace(self.row, copies=(*self.row.copies, shard))
+        self.copies[shard].append(number)
+        if self.is_verified:
+            self._wait(number)
+        self.count[Phase.WAITING] += 1
+        # An earlier leader may have used this row number for the backup of another shard.
+        self.shards.append(ShardRow(epoch=0 if self.is_verified else self.shards[shard].epoch))
+        self.watches.append(ShardWatch())
+        return number
+
+    def on_sent(self, packet: PacketId, number: int) -> None:
+        """Record which row an offer or result announcement is for, in case the packet is lost."""
+        self.packets[packet] = number
+        if len(self.packets) > PACKETS_MAX:
+            del self.packets[next(iter(self.packets))]
+
+    def take_sent(self, packet: PacketId) -> int | None:
+        """Return and forget the row that a lost packet concerned; None if it is not this job's."""
+        return self.packets.pop(packet, None)
+
+    # --- timers ---------------------------------------------------------------------------------
+
+    def expect(self, number: int, expires_at: Instant, review_at: Instant) -> None:
+        """Set the times at which a row's lease expires and is reviewed, unless it is renewed."""
+        watch = self.watches[number]
+        watch.expires_at = expires_at
+        watch.until = min(expires_at, review_at)
+        heapq.heappush(self._ends, (watch.until, number))
+        self._stir()
+
+    def expired(self, now: Instant) -> list[int]:
+        """Return the sorted numbers of the rows whose leases have expired, and clear
+        their timers.
+        """
+        rows = set()
+        self._stir()
+        while (end := self._next_end()) is not None and end <= now:
+            rows.add(heapq.heappop(self._ends)[1])
+        return sorted(rows)
+
+    def rows_held(self) -> list[tuple[int, ShardRow]]:
+        """Return (number, row) for every row that is offered, held or finished but undelivered."""
+        return [(number, row) for number, row in enumerate(self.shards) if row.phase not in IDLE]
+
+    @property
+    def search_at(self) -> Instant | None:
+        """Time of the next placement attempt, delayed by any claim period; None if none is due."""
+        if self.failure_code and self.running:
+            return self.place_at
+        if not self.allows(JobEvent.LEASE_GRANTED):
+            return None
+        times = [holder.review_at for holder in self.absent.values()]
+        first = min(times if self.place_at is None else [*times, self.place_at], default=None)
+        return None if first is None else max(first, self.claims_until)
+
+    def next_deadline(self) -> Instant:
+        times = (self.deadline, self._next_end(), self.search_at, self.state_until, self.backups_at)
+        return min(at for at in times if at is not None)
+
+    def _next_end(self) -> Instant | None:
+        """Return the earliest lease expiry, or None, after discarding outdated heap entries."""
+        ends = self._ends
+        while ends:
+            until, number = ends[0]
+            if self.watches[number].until == until and self.shards[number].phase not in IDLE:
+                return until
+            heapq.heappop(ends)
+        return None
+
+
+def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:
+    """Return, for each shard, the shards that take its output as an input."""
+    consumers: list[list[int]] = [[] for _ in spec.shards]
+    for index, shard in enumerate(spec.shards):
+        for producer in dict.fromkeys(shard.takes):
+            consumers[producer].append(index)
+    return [tuple(takers) for takers in consumers]

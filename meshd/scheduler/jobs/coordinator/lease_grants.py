@@ -1,0 +1,593 @@
+"""The granting, renewal and revocation of leases on shards.
+
+Every offer has a new epoch that acts as a fencing token, so a shard has only one valid holder and
+messages from earlier holders are rejected. A shard that loses its holder goes back to waiting, and
+the coordinator places it again without disturbing the other shards.
+
+A holder that falls silent behind a gap is not told to stop. If it returns with its work before the
+next holder has finished, it gets the shard back under a further epoch.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+
+from msgspec.structs import replace
+
+from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.network.blobs.repairs import Repairs
+from meshd.routing.blob_traffic import is_in_orbit
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator import offers, stages
+from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lease_deadline import (
+    LEASE_NS,
+    LONG_LEASE_NS,
+    LONG_SHARD_NS,
+    OVERDUE_NS,
+    TASK_LEASE_NS,
+    LeaseDeadlines,
+    lease_length_ns,
+)
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.publishing import Publishing
+from meshd.scheduler.jobs.coordinator.setbacks import Damage
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.replicated_rows import TERM_BITS
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.placement import holders
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, regions_of
+from meshd.scheduler.placement.estimates import claimed_ns
+from meshd.scheduler.placement.forecast import Booking
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.placement.request import Lot, expected_bytes
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
+from protocols.errors import InputError
+from protocols.features import V5
+from protocols.guard import Members
+from protocols.job import (
+    JOB_ENDED,
+    Adopt,
+    Decline,
+    Finished,
+    HolderMessage,
+    InputsReady,
+    Leased,
+    NotLeader,
+    Offer,
+    Release,
+)
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+
+CLAIM_WINDOW_NS = LEASE_NS // 2
+"""Time that a new or restarted leader waits for nodes to claim the shards they still hold.
+
+It is longer than the interval at which holders renew their leases.
+"""
+
+NEWER_NODE_WAIT_NS = 30 * SECOND
+"""Time for which a shard with passed files avoids the nodes that would ignore those files."""
+
+FILES_NOT_PASSED = (
+    "[the files in out/ of earlier stages are discarded, because this node runs release 0.4.0 "
+    "or earlier]\n"
+)
+"""The log text of a shard that runs on a node which cannot receive passed files."""
+
+
+class LeaseGrants:
+    """Decides which node holds each shard, for all jobs that this node coordinates.
+
+    Its subclass `leases.Leases` handles the outcomes of the runs.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        store: JobStore,
+        replicator: JobReplicator | None,
+        rule: OwnPlacement | None = None,
+        repairs: Repairs | None = None,
+    ) -> None:
+        self.damage = Damage(me, repairs)
+        self._rule = rule
+        self._me = me
+        self._router = router
+        self._loads = loads
+        self._store = store
+        self._replicator = replicator
+        self._constraints = PlacementConstraints(router)
+        self._deadlines = LeaseDeadlines(me, router, loads)
+        self.checkpoints = Checkpoints(me, store, replicator, router.pace)
+        self._messenger = JobMessenger(me, "j", router.pace)
+        self._held_inputs = HeldInputs(router)
+        self._publishing = Publishing(me, router.pace)
+        self._redirected: tuple[Instant, NodeId, JobId] | None = None
+        """The (time, node, job) of the last `NotLeader` redirect, used to suppress duplicates."""
+
+    # --- a new holder ---------------------------------------------------------------------------
+
+    def grant(
+        self,
+        job: ActiveJob,
+        shard: int,
+        node: NodeId,
+        now: Instant,
+        lot: Lot,
+        booking: Booking | None = None,
+    ) -> list[Effect]:
+        """Offer a waiting shard to a node under a new epoch.
+
+        The shard goes on waiting instead if it needs a newer node than this one, or if no node
+        has its published input.
+
+        Args:
+            lot: The shard's expected run time and the size of the data that it needs.
+            booking: The shard's predicted times, if placement has computed them.
+        """
+        if self._held_inputs.is_lost(job, shard):
+            self._held_inputs.hold_back(job, shard, now)
+            return []
+        if self._waits_for_newer_node(job, shard, node, now):
+            job.place_by(now)
+            return []
+        discarded = self.checkpoints.before_offer(job, shard)
+        lease_ns = self._usual_lease_ns(job, shard, lot)
+        awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
+        job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
+        is_ahead = bool(self._loads.gaps.arrival(node, now))
+        job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
+        self._deadlines.on_offer(node, now)
+        self._extend(job, shard, now)
+        self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
+        lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
+        offer = self._offer(job, shard, node, lot, lease_ns, now)
+        haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
+        return [*discarded, *self._send_lease(job, offer, now, haul_bytes)]
+
+    def _offer(
+        self, job: ActiveJob, shard: int, node: NodeId, lot: Lot, lease_ns: Duration, now: Instant
+    ) -> Offer:
+        """Build the offer of a shard that has just been leased to `node`."""
+        features = advertised_by(self._router, node)
+        name = offers.published_name(job, shard)
+        offer = replace(
+            offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
+            expected_ns=lot.work_ns,
+            options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
+            sources=holders.sources_for(self._router, self._me, lot, node, now),
+        )
+        if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
+            # The holder discards the shard before it leaves, however late the shard has started.
+            site = self._router.directory.site(node)
+            leaves_at = self._router.geometry.stays_until(site, regions, now, job.deadline)
+            offer = replace(offer, ends_at=leaves_at)
+        if holder := job.spec_of(shard).held_by:
+            held = replace(offer.inputs[0], node=self._held_inputs.source(job, shard) or holder)
+            offer = replace(offer, inputs=(held, *offer.inputs[1:]))
+        return offers.fitted(offer, features)
+
+    def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
+        """Keep a shard from a node that would ignore its passed files, if another could run it.
+
+        Otherwise the shard runs without the files, as in release 0.4.0, and its log says so.
+        """
+        if self._receives_files(node) or not offers.passed_files(job, shard):
+            return False
+        watch = job.watches[shard]
+        # The newer nodes may never pass over the job's region, so they get only one chance.
+        had_chance = node in watch.reasons and bool(regions_of(job.row.spec.placement))
+        if had_chance or node in watch.declined or not self._has_newer_node(job, shard, now):
+            job.log.add(now, shard, node, FILES_NOT_PASSED)
+            return False
+        for other in self._router.directory.members:
+            if not self._receives_files(other):
+                watch.exclude(other, now + NEWER_NODE_WAIT_NS, "passed over", "earlier-release")
+        return True
+
+    def _receives_files(self, node: NodeId) -> bool:
+        """Return whether a node understands passed files. An unknown node is taken to do so."""
+        member = self._router.directory.members.get(node)
+        return member is None or V5 in member.presence.features
+
+    def _has_newer_node(self, job: ActiveJob, shard: int, now: Instant) -> bool:
+        """Return whether a node that understands passed files can get a row before its deadline."""
+        work = job.row.spec.work(job.spec_of(shard))
+        reason_against = self._constraints.permanent_check(job.row.spec, work)
+        directory = self._router.directory
+        voters = {job.shards[i].holder for i in job.copies[job.shard_of(shard)] if i != shard}
+        for node, member in directory.members.items():
+            idle = member.presence.idle
+            has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
+            is_usable = has_slots and node not in voters and not directory.is_gone(node)
+            is_able = is_usable and self._receives_files(node) and not reason_against(node)
+            if is_able and (self._loads.gaps.arrival(node, now) or now) < job.deadline:
+                return True
+        return False
+
+    def adopt(
+        self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Let a node keep a shard whose lease has expired or is an earlier leader's."""
+        shard = claim.shard
+        watch = job.watches[shard]
+        lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
+        watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
+        job.stop_awaiting_holder(shard)
+        job.lease(shard, node)
+        self._extend(job, shard, now)
+        epoch = job.shards[shard].epoch
+        adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
+        return self._send_lease(job, adopt, now)
+
+    def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
+        """Return the nodes whose thin routes are full of offers, and when each has room again."""
+        return self._deadlines.backlogged(now)
+
+    def _usual_lease_ns(self, job: ActiveJob, shard: int, lot: Lot) -> Duration:
+        """Return the duration of a new lease, without the allowances for load and thin links."""
+        if is_task(job.name):
+            return TASK_LEASE_NS
+        return LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
+
+    def _is_long(self, job: ActiveJob, shard: int) -> bool:
+        """Return whether a shard gets the long lease, which every possible leader must expect."""
+        own = job.spec_of(shard)
+        if claimed_ns(job.row.spec.work(own), own) < LONG_SHARD_NS or job.split is not None:
+            return False
+        replicator = self._replicator
+        return not (
+            replicator and any(map(replicator.runs_earlier_release, self._leaders(job.name)))
+        )
+
+    def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
+        """Give a shard's holder a whole lease from now on."""
+        holder = job.shards[shard].holder
+        job.watches[shard].on_renewed(self._deadlines.presence_of(holder) if holder else 0)
+        self._set_timer(job, shard, now)
+
+    def _set_timer(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
+        """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
+
+        A finished shard never gets a short lease, because others may need its output. The
+        shards of a child job have no timers of their own.
+        """
+        if job.split is not None:
+            return
+        row = job.shards[shard]
+        assert row.holder is not None
+        watch = job.watches[shard]
+        lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
+        if watch.overdue_count and self._router.pace.stretch(lease_ns) < OVERDUE_NS:
+            lease_ns = OVERDUE_NS
+        due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
+        if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
+            due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
+        job.expect(shard, min(due_at, at_most or due_at), self._deadlines.review_at(due_at, now))
+
+    def _send_lease(
+        self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
+    ) -> list[Effect]:
+        """Persist a shard's new epoch, then send the offer or adoption to its holder."""
+        holder = job.shards[lease.shard].holder
+        assert holder is not None
+        sent = self._messenger.send(holder, lease, now, haul_bytes or None)
+        if backlog_ns := self._deadlines.backlog_ns(holder, now):
+            sent = dataclasses.replace(sent, lifetime_ns=sent.lifetime_ns + backlog_ns)
+        job.on_sent(sent.packet, lease.shard)
+        event = "offered" if isinstance(lease, Offer) else "adopted"
+        report = ReportJob(job.name, event, lease.shard, holder)
+        return [self._store.keep_shard(job, lease.shard), sent, report]
+
+    def await_claims(self, job: ActiveJob, now: Instant) -> None:
+        """Delay placement after a takeover or restart, so that nodes can claim running shards."""
+        job.place_by(now)
+        for shard in job.waiting:
+            if job.shards[shard].epoch:
+                window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
+                job.await_claim(shard, now + self._router.pace.stretch(window_ns))
+
+    def review_absent(self, job: ActiveJob, now: Instant) -> None:
+        """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
+
+        Each waits until its holder's claim should have arrived, and is placed again only then.
+        That time is predicted again as for a lease, because a link that is down may come back.
+        """
+        deadlines = self._deadlines
+        for shard, (node, due_at, review_at) in list(job.absent.items()):
+            is_slow = deadlines.thin_allowance_ns(node, now) > CLAIM_WINDOW_NS
+            is_new = not due_at and (is_slow or self._loads.gaps.arrival(node, now))
+            if is_new or review_at <= now < due_at:
+                expected_at = deadlines.renewal_due_at(node, LEASE_NS, now)
+                due_at = min(expected_at, due_at or expected_at)
+                review_at = deadlines.review_at(due_at, now)
+            if due_at > now and shard in job.waiting:
+                job.await_holder(shard, node, due_at, review_at)
+            else:
+                job.stop_awaiting_holder(shard)
+
+    # --- messages from holders ------------------------------------------------------------------
+
+    def _on_declined(
+        self, job: ActiveJob, node: NodeId, decline: Decline, now: Instant
+    ) -> list[Effect]:
+        phase = job.shards[decline.shard].phase
+        if phase not in (Phase.OFFERED, Phase.HELD):
+            return []
+        booking = job.watches[decline.shard].booking
+        for cid in booking.brought if booking and phase is Phase.OFFERED else ():
+            self._router.blob_holders.discard(cid, node)
+        outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
+        job.watches[decline.shard].exclude(node, decline.until, outcome, decline.code)
+        return self.reclaim(job, decline.shard, decline.code, now)
+
+    def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:
+        """Mark an offered shard as held, on an `Accept` or on a renewal that implies one."""
+        if job.shards[shard].phase is not Phase.OFFERED:
+            return []
+        job.put(shard, job.shards[shard].to(Phase.HELD))
+        self._extend(job, shard, now)
+        held = ReportJob(job.name, "held", shard, node)
+        return [held, *self.start_gang(job, job.gangs.get(shard, ()), now)]
+
+    def on_renewal(self, job: ActiveJob, lease: Leased, now: Instant) -> list[Effect]:
+        """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it."""
+        shard = lease.shard
+        if job.shards[shard].phase is not Phase.HELD:
+            return []
+        self._extend(job, shard, now)
+        is_lost = lease.unfed and not job.watches[shard].awaiting_input
+        return [self._feed(job, shard, now)] if is_lost and stages.may_begin(job, shard) else []
+
+    def on_packet_lost(
+        self, job: ActiveJob, shard: int, lost: PayloadLost, now: Instant
+    ) -> list[Effect]:
+        """Reclaim a shard whose offer was undeliverable, or retry a lost result announcement."""
+        row = job.shards[shard]
+        watch = job.watches[shard]
+        if row.phase is Phase.OFFERED and row.holder == lost.destination:
+            if lost.code == "payload-too-large":
+                job.fail("shard-too-large")
+                return []
+            if lost.code == "expired" and self.may_return(job, shard, now):
+                return self._give_up_on_holder(job, shard, lost.code, now)
+            if lost.node != self._me:  # A local send failure says nothing about the destination.
+                self._loads.suspend(lost.destination, now)
+            if not watch.awaits_claim:  # After a lost `Adopt`, the node claims the shard again.
+                watch.avoid([lost.destination], now)
+            return self.reclaim(job, shard, lost.code, now)
+        if row.phase is Phase.FINISHED and job.sink == lost.destination:
+            watch.on_announcement_lost()
+        return []
+
+    def refuse(
+        self, job: ActiveJob | None, node: NodeId, claim: HolderMessage, code: str, now: Instant
+    ) -> list[Effect]:
+        """Respond to a node that reports on a lease that is not valid here.
+
+        If the lease is from an earlier leader and the shard is still unassigned, the shard is
+        adopted. So it may be if the lease has expired behind a gap. If another node leads the job,
+        the sender is redirected to the job's guardians with `NotLeader`. Otherwise it gets a
+        `Release` with `code`, which tells it to stop.
+        """
+        if job is None and self._replicator and self._replicator.knows_ended(claim.job):
+            code = JOB_ENDED
+        elif job is None and (leaders := self._leaders(claim.job)):
+            if self._redirected == (now, node, claim.job):
+                return []  # One redirect covers all of the node's leases for this job.
+            self._redirected = (now, node, claim.job)
+            return [self._messenger.send(node, NotLeader(claim.job, leaders), now)]
+        elif job is not None and code in ("stale-epoch", "not-the-holder"):
+            row = job.shards[claim.shard]
+            shard = claim.shard
+            if claim.epoch >> TERM_BITS > row.epoch >> TERM_BITS:
+                return []  # The lease is from a later term, so this node has been deposed.
+            if row.phase is Phase.OFFERED and row.holder == node and claim.epoch < row.epoch:
+                return []  # The node sent this before it learned of the new epoch.
+            if (answer := self._on_return(job, node, claim, now)) is not None:
+                return answer
+            is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
+            if is_orphan and node not in stages.refused(job, shard):
+                work = job.row.spec.work(job.spec_of(shard))
+                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
+                may_adopt = job.allows(JobEvent.LEASE_GRANTED) and not is_excluded
+                return self.adopt(job, claim, node, now) if may_adopt else []
+        return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
+
+    def _on_return(
+        self, job: ActiveJob, node: NodeId, claim: HolderMessage, now: Instant
+    ) -> list[Effect] | None:
+        """Answer a holder that was lost behind a gap, or return None if its work is of no use.
+
+        It gets the shard back if no other node has begun, or if it is the first to have a result.
+        Until then both copies run.
+        """
+        shard = claim.shard
+        row = job.shards[shard]
+        watch = job.watches[shard]
+        former = watch.former.get(node)
+        if former is None or claim.epoch < former.epoch or row.holder == node:
+            return None
+        is_needed = row.phase in (Phase.OFFERED, Phase.HELD) or shard in job.waiting
+        is_voter = any(job.shards[copy].holder == node for copy in job.copies[job.shard_of(shard)])
+        if not is_needed or is_voter or job.shard_of(shard) in job.outputs:
+            return None
+        if job.spec_of(shard).takes:
+            inputs = offers.digest_of_inputs(job, shard)
+            if inputs is None:
+                return []  # The holder of an input may be returning too.
+            if inputs != former.inputs:
+                return None
+        is_first = isinstance(claim, Finished) and claim.code == "ok"
+        is_untaken = row.phase is Phase.WAITING or shard in job.offered_ahead
+        if not (is_first or is_untaken) or not job.allows(JobEvent.LEASE_GRANTED):
+            return []
+        overtaken = [] if row.holder is None else self.reclaim(job, shard, "overtaken", now)
+        adopted = self.adopt(job, claim, node, now)
+        watch.on_inputs(former.inputs)
+        return [*overtaken, *adopted]
+
+    def _leaders(self, job: JobId) -> Members:
+        return self._replicator.possible_leaders(job) if self._replicator else ()
+
+    # --- a holder loses its shard ---------------------------------------------------------------
+
+    def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """End a lease that has expired, or review one whose expiry is still ahead."""
+        watch = job.watches[shard]
+        holder = job.shards[shard].holder
+        assert holder is not None
+        deadlines = self._deadlines
+        if watch.expires_at > now:
+            self._set_timer(job, shard, now, at_most=watch.expires_at)
+        elif deadlines.has_just_returned(holder, now) or deadlines.has_just_stalled(now):
+            self._set_timer(job, shard, now)  # No renewal could be heard yet.
+        elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
+            watch.on_overdue()
+            self._set_timer(job, shard, now)
+        else:
+            return self.expire(job, shard, now)
+        return []
+
+    def expire(
+        self, job: ActiveJob, shard: int, now: Instant, *, is_trusted: bool = True
+    ) -> list[Effect]:
+        """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon.
+
+        Args:
+            is_trusted: Whether the holder's work may be adopted if it returns from a gap.
+        """
+        holder = job.shards[shard].holder
+        if holder is not None:
+            self._loads.suspend(holder, now)
+        if is_trusted and self.may_return(job, shard, now):
+            return self._give_up_on_holder(job, shard, "lease-expired", now)
+        return self.reclaim(job, shard, "lease-expired", now)
+
+    def may_return(self, job: ActiveJob, shard: int, now: Instant) -> bool:
+        """Return whether a shard's holder may be working behind a gap, on inputs that are known."""
+        holder = job.shards[shard].holder
+        if holder is None or shard in job.gangs or job.split is not None:
+            return False
+        is_known = not job.spec_of(shard).takes or job.watches[shard].inputs is not None
+        return is_known and self._deadlines.is_intermittent(holder, now)
+
+    def _give_up_on_holder(
+        self, job: ActiveJob, shard: int, code: str, now: Instant
+    ) -> list[Effect]:
+        """Queue a shard for placement like `reclaim`, but let its holder go on with it."""
+        row = job.shards[shard]
+        assert row.holder is not None
+        self._loads.on_ended(row.holder, (job.name, shard))
+        job.watches[shard].on_lost_behind_gap(row.holder, row.epoch)
+        return [*self._tell_rule(job, shard, code, now), self._requeue(job, shard, code, now)]
+
+    def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
+        """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
+        row = job.shards[shard]
+        effects = self.release(job, shard, code, now)
+        if row.phase is Phase.FINISHED and row.holder is not None:  # Its result was unusable.
+            job.watches[shard].avoid([row.holder], now)
+        return [*effects, self._requeue(job, shard, code, now)]
+
+    def _requeue(self, job: ActiveJob, shard: int, code: str, now: Instant) -> ReportJob:
+        row = job.shards[shard]
+        job.requeue(shard, is_replaced=row.phase is not Phase.OFFERED)
+        if job.place_at is None:
+            job.place_by(now)
+        return ReportJob(job.name, "replaced", shard, row.holder, code)
+
+    def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
+        """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
+        row = job.shards[shard]
+        self._publishing.forget(job, shard)
+        if row.holder is None or job.split is not None:  # A child job is ended as a whole.
+            return []
+        self._loads.on_ended(row.holder, (job.name, shard))
+        job.watches[shard].on_released(row.holder)
+        sent = self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
+        return [sent, *self._tell_rule(job, shard, code, now)]
+
+    def _tell_rule(
+        self, job: ActiveJob, shard: int, code: str, now: Instant, run_ns: Duration = 0
+    ) -> list[Effect]:
+        """Report how a shard fared to a user's placement rule, and fail the job if that fails."""
+        holder = job.shards[shard].holder
+        if self._rule is None or holder is None:
+            return []
+        try:
+            self._rule.on_outcome((job.name, shard), holder, code, run_ns, now)
+        except InputError as error:
+            job.fail(error.code)
+            return [Note(error.code, {"job": job.name, "message": error.message})]
+        return []
+
+    # --- pipelines ------------------------------------------------------------------------------
+
+    def start_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
+        """Start the shards of a pipeline that are ready to run.
+
+        The holders of later shards are notified if their expected start time has changed.
+        """
+        effects: list[Effect] = []
+        for shard in gang:
+            waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
+            if waits and stages.may_begin(job, shard):
+                holder = job.shards[shard].holder
+                is_misplaced = self._crosses_ground_link(job, shard)
+                if is_misplaced or (holder and self._waits_for_newer_node(job, shard, holder, now)):
+                    effects += self.reclaim(job, shard, "moved", now)
+                    continue
+                job.watches[shard].on_fed()
+                effects.append(self._feed(job, shard, now))
+                followers = stages.expect_followers(job, shard, now)
+                effects += [self._feed(job, follower, now) for follower in followers]
+        return effects
+
+    def _crosses_ground_link(self, job: ActiveJob, shard: int) -> bool:
+        """Return whether a pipeline shard would fetch far more over a ground link than was planned.
+
+        A pipeline is placed before its outputs exist, so only by the sizes that its job declares.
+        """
+        spec = job.row.spec
+        directory = self._router.directory
+        node = job.shards[shard].holder
+        for earlier in job.spec_of(shard).takes:
+            number = job.producer_of(earlier)
+            own = spec.shards[earlier]
+            planned_bytes = max(LIGHT_BYTES, 2 * expected_bytes(spec.work(own), own))
+            if number is not None and job.watches[number].made_bytes > planned_bytes:
+                maker = job.shards[number].holder
+                if node and maker and is_in_orbit(directory, node) != is_in_orbit(directory, maker):
+                    return True
+        return False
+
+    def release_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
+        """Release all nodes of a pipeline that could not be fully placed, unless it has started."""
+        if stages.has_gang_begun(job, gang):
+            return []
+        placed = [i for i in gang if job.shards[i].phase in (Phase.OFFERED, Phase.HELD)]
+        return [e for i in placed for e in self.reclaim(job, i, "no-candidates", now)]
+
+    def _feed(self, job: ActiveJob, shard: int, now: Instant) -> Effect:
+        """Send `InputsReady` to a pipeline shard's holder, with its inputs or the expected wait."""
+        row = job.shards[shard]
+        waits = job.watches[shard].awaiting_input
+        assert row.holder is not None
+        if waits:
+            features = advertised_by(self._router, row.holder)
+            waits_ns = offers.decodable_ns(stages.wait_ns(job, shard, now), features)
+            ready = InputsReady(job.name, shard, row.epoch, (), waits_ns)
+        else:
+            inputs = offers.consumed_inputs(job, shard)
+            passed = offers.passed_files(job, shard)
+            ready = InputsReady(job.name, shard, row.epoch, inputs, passed=passed)
+        return self._messenger.send(row.holder, ready, now)

@@ -1,0 +1,394 @@
+"""The parent's side of child jobs: starts them in zones with free capacity, and collects results.
+
+The parent stays an ordinary job, with its Raft group, rows and sink. A child's host is the holder
+of all of the child's rows, each under a lease epoch. The sink fetches results from the host and
+keeps the first for each shard, so exactly one counts however often a shard runs. A child is not
+replicated: if its host is lost, the shards that the sink lacks go into a new child.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from random import Random
+
+import msgspec
+from msgspec.structs import replace
+
+import protocols
+from meshd.core import Effect, ReportJob
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.split import (
+    CHILD_MESSAGE_NS,
+    CHILD_SHARDS_MAX,
+    ChildJob,
+    SplitState,
+    can_split,
+)
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.identity import untagged
+from meshd.scheduler.jobs.replicated_rows import result_rows
+from meshd.scheduler.jobs.states import IDLE, Phase
+from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
+from meshd.scheduler.placement.messenger import Messenger
+from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.scout import Scout
+from protocols.children import (
+    CHILD_BYTES_MAX,
+    CHILD_MARK,
+    CHILD_PORT,
+    OUTCOMES_MAX,
+    ChildReport,
+    EndChild,
+    PollChild,
+    ShardOutcome,
+    StartChild,
+)
+from protocols.features import features_of
+from protocols.forward import addressed_site, site_address
+from protocols.job import ResultStored
+from protocols.reservations import reservations_of, without_reservations
+from protocols.types import SECOND, Instant, JobId, NodeId
+
+CHILDREN_MIN = 4
+"""Number of children that any divisible job may run at a time."""
+
+CHILDREN_MAX = 100
+"""Maximum number of children that one job runs at a time."""
+
+WORK_PER_HOST_S = 100.0
+"""Estimated run time of a job's shards for which one more child runs at a time, in seconds.
+
+A zone does this much in about a second, which is also what starting in a new zone costs.
+"""
+
+POLL_NS = 2 * SECOND
+"""Interval between the polls of a child that had nothing more to report."""
+
+SILENCE_NS = 15 * SECOND
+"""Time without a report after which a child is presumed lost."""
+
+EXCLUSION_NS = 30 * SECOND
+"""Time for which a host gets no child after it has lost or returned one."""
+
+COMMIT_NS = SECOND
+"""Shortest interval between two commits of results. A commit costs a pass over all rows."""
+
+ARRIVING_MAX = 512
+"""Maximum number of a job's results that are on their way from children to the sink."""
+
+
+class Splitter:
+    """Runs the shards of large jobs, and of jobs that no near node can run, in child jobs."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        store: JobStore,
+        leases: Leases,
+        replicator: JobReplicator | None,
+        zones: ZoneDirectory,
+        scout: Scout,
+        rng: Random,
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._pace = router.pace
+        self._store = store
+        self._leases = leases
+        self._replicator = replicator
+        self._zones = zones
+        self._scout = scout
+        self._rng = rng
+        lifetime_ns = self._pace.stretch(CHILD_MESSAGE_NS)
+        self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, lifetime_ns)
+
+    def takes(self, job: ActiveJob) -> bool:
+        """Return whether a job runs in children, and make it do so from now on if it should."""
+        if job.split is not None:
+            return True
+        spec = job.row.spec
+        is_large = len(spec.shards) > CHILD_SHARDS_MAX and not job.staged
+        if CHILD_MARK in job.name or not (is_large or _is_stranded(job)) or not can_split(spec):
+            return False
+        if job.staged and len(msgspec.msgpack.encode(spec)) > CHILD_BYTES_MAX:
+            return False
+        work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
+        width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
+        job.split_into(SplitState(self._scout.choose_districts(), width, len(job.row.sinks)))
+        return True
+
+    def advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Commit results, retire, poll and start children as is due, and set the job's timer."""
+        split = job.split
+        assert split is not None
+        effects: list[Effect] = []
+        if split.sinks != len(job.row.sinks):
+            effects += self._start_over(job, split, now)
+        for child in list(split.children.values()):
+            if now >= child.heard_at + self._pace.stretch(SILENCE_NS):
+                effects += self._retire(job, split, child, "lease-expired", now)
+            elif child.code and not child.arriving:
+                effects += self._retire(job, split, child, child.code, now)
+            elif now >= child.poll_at:
+                effects += self._poll(job, split, child, now)
+        if split.stored and (now >= split.commit_at or not split.children):
+            effects += self._commit(job, split, now)
+        if job.waiting and not job.failure_code and now >= split.recruit_at:
+            effects += self._recruit(job, split, now)
+        polls = (child.poll_at for child in split.children.values())
+        job.on_attempt()
+        job.place_by(min([now + self._pace.stretch(COMMIT_NS // 4), *polls]))
+        return effects
+
+    def end(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Stop the children of a job that has ended, or that another node now leads."""
+        children = job.split.children.values() if job.split else ()
+        return [self._messenger.send(each.host, EndChild(each.name), now) for each in children]
+
+    # --- starting and retiring children -----------------------------------------------------------
+
+    def _recruit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
+        """Start children on this node and in sampled zones, until the job has enough."""
+        split.recruit_at = now + self._pace.stretch(COMMIT_NS)
+        split.excluded = {host: until for host, until in split.excluded.items() if until > now}
+        room = (1 if job.staged else split.width) - len(split.children)
+        if room <= 0:
+            return []
+        effects = self._zones.fetch(split.districts, now)
+        busy = [child.host for child in split.children.values()]
+        hosts = [] if self._me in (*busy, *split.excluded) else [self._me]
+        site_of = self._router.directory.site
+        taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
+        excluded = {site_of(host) for host in (*split.excluded, self._me)}
+        regions = regions_of(job.row.spec.placement)
+        instants = now, now + POLL_NS + job.next_run_ns
+        inside = self._scout.survey(regions, instants) if regions else None
+        sampled = self._scout.sample(room - len(hosts), taken, now, inside)
+        able = (site for site in sampled if site not in excluded and self._can_host(job, site))
+        hosts += map(site_address, able)
+        if not hosts and not split.children:
+            split.districts = self._scout.choose_districts(inside)
+            split.recruit_at += self._pace.stretch(POLL_NS)
+        for host in hosts:
+            effects += self._start(job, split, host, now)
+        return effects
+
+    def _can_host(self, job: ActiveJob, site: int) -> bool:
+        """Return False if the node at a site is known to lack a feature that the job needs.
+
+        Another operator's node declines every child, so it is not even shown a confined job.
+        """
+        node = self._router.directory.node_at(site)
+        if node is None or node not in self._router.directory.members:
+            return True
+        is_foreign = operator_of(self._router, node) != operator_of(self._router, self._me)
+        if is_foreign and job.row.spec.placement.operator:
+            return False
+        return not missing_features(self._router, node, features_of(job.row.spec))
+
+    def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:
+        """Lease the next waiting shards to a host as one child job."""
+        if not job.waiting or job.failure_code:
+            return []
+        shards, spec = _next_child(job, now)
+        if not shards:
+            return []
+        if len(spec) > CHILD_BYTES_MAX:
+            job.fail("shard-too-large")
+            return []
+        epochs = {}
+        for shard in shards:
+            if shard in job.waiting:
+                job.lease(shard, host)
+                epochs[shard] = job.shards[shard].epoch
+        name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
+        poll_at = now + self._pace.stretch(POLL_NS)
+        split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
+        start = StartChild(name, spec, job.row.user, reservations_of(job.row.spec))
+        return [self._messenger.send(host, start, now)]
+
+    def _retire(
+        self, job: ActiveJob, split: SplitState, child: ChildJob, code: str, now: Instant
+    ) -> list[Effect]:
+        """End a child, and return the shards that it still holds to the queue.
+
+        A host that has done all of its shards gets the next child, because it has the job's files.
+        """
+        del split.children[child.name]
+        effects: list[Effect] = [self._messenger.send(child.host, EndChild(child.name), now)]
+        undone = [shard for shard in child.epochs if _holds(job, child, shard)]
+        if code == "completed" and (job.staged or not undone):
+            return [*effects, *self._start(job, split, child.host, now)]
+        for shard in undone:
+            job.requeue(shard, is_replaced=code == "lease-expired")
+        split.excluded[child.host] = now + self._pace.stretch(EXCLUSION_NS)
+        if code == "shard-too-large":
+            job.fail(code)
+        if code == "no-candidates":
+            job.on_unplaceable(retry_at=now)
+        return [*effects, ReportJob(job.name, "child-replaced", node=child.host, code=code)]
+
+    def _start_over(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
+        """Drop all children and uncommitted results, because the job has a new sink."""
+        effects = self.end(job, now)
+        split.sinks = len(job.row.sinks)
+        split.children.clear()
+        split.stored.clear()
+        for shard, _ in job.rows_held():
+            job.requeue(shard)
+        return effects
+
+    # --- collecting results -----------------------------------------------------------------------
+
+    def _poll(
+        self, job: ActiveJob, split: SplitState, child: ChildJob, now: Instant
+    ) -> list[Effect]:
+        """Ask a child for as many outcomes as the sink has room for, and repeat announcements."""
+        effects: list[Effect] = []
+        for shard in list(child.arriving):
+            if _holds(job, child, shard):
+                effects += self._leases.announce_result(job, shard, now)
+            else:
+                del child.arriving[shard]
+        child.room = 0
+        used = sum(len(each.arriving) + each.room for each in split.children.values())
+        is_known = addressed_site(child.host) is None
+        child.room = max(0, min(OUTCOMES_MAX, ARRIVING_MAX - used)) * is_known
+        child.poll_at = now + self._pace.stretch(POLL_NS)
+        poll = PollChild(child.name, child.received, child.room, job.sink, child.log_first)
+        return [*effects, self._messenger.send(child.host, poll, now)]
+
+    def on_report(
+        self, source: NodeId, report: ChildReport, now: Instant
+    ) -> tuple[ActiveJob | None, list[Effect]]:
+        """Apply a child's report. Return its parent, if that is known, and the effects."""
+        for job in self._store.running.values():
+            if job.split and (child := job.split.children.get(report.child)):
+                site = addressed_site(child.host)
+                if source == child.host or (
+                    site is not None and self._router.directory.site(source) == site
+                ):
+                    return job, self._on_report(job, child, source, report, now)
+        return None, []
+
+    def _on_report(
+        self, job: ActiveJob, child: ChildJob, source: NodeId, report: ChildReport, now: Instant
+    ) -> list[Effect]:
+        child.heard_at = now
+        child.host = source
+        for shard in child.epochs:
+            if job.shards[shard].phase is Phase.OFFERED and _holds(job, child, shard):
+                job.put(shard, job.shards[shard].to(Phase.HELD, holder=source))
+        effects = _keep_log(job, child, report, now)
+        if report.first != child.received:
+            return effects
+        for outcome in report.outcomes:
+            shard = child.shards[outcome.shard] if outcome.shard < len(child.shards) else -1
+            if _holds(job, child, shard) and job.shards[shard].phase is Phase.HELD:
+                effects += self._on_outcome(job, child, shard, outcome, now)
+        child.received += len(report.outcomes)
+        child.code = report.code
+        if len(report.outcomes) >= child.room > 0 or not child.room:  # more may be waiting
+            child.poll_at = min(child.poll_at, now + self._pace.stretch(POLL_NS // 8))
+        child.room = 0
+        job.place_by(now if child.code else child.poll_at)
+        return effects
+
+    def _on_outcome(
+        self, job: ActiveJob, child: ChildJob, shard: int, outcome: ShardOutcome, now: Instant
+    ) -> list[Effect]:
+        row = job.shards[shard]
+        if outcome.output is None:
+            code = outcome.code or "failed"
+            if job.row.spec.keep_going:
+                return self._leases.give_up(job, shard, code, outcome.message, now)
+            failures = job.row.spec.failures_max
+            job.put(shard, replace(row, failures=failures, code=code, message=outcome.message))
+            job.fail(code)
+            return [self._store.keep_shard(job, shard)]
+        if job.consumers[shard]:
+            return []
+        made = {"output": outcome.output, "out_files": outcome.out_files}
+        job.put(shard, row.to(Phase.FINISHED, wall_ns=outcome.wall_ns, **made))
+        job.settle_output(shard)
+        job.on_placeable()
+        child.arriving[shard] = outcome.node
+        return self._leases.announce_result(job, shard, now)
+
+    def on_stored(self, job: ActiveJob, stored: ResultStored, now: Instant) -> None:
+        """Keep a result that the sink has stored for the next commit."""
+        assert job.split is not None
+        shard = stored.shard
+        for child in job.split.children.values():
+            if shard in child.arriving and _holds(job, child, shard):
+                row = job.shards[shard]
+                row = replace(row, holder=child.arriving.pop(shard) or row.holder)
+                job.put(shard, row)
+                job.on_answered(shard)
+                job.split.stored[shard] = row.delivered(stored)
+                del child.epochs[shard]
+                if child.code and not child.arriving:
+                    job.place_by(now)
+
+    def _commit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
+        stored = split.stored
+        split.stored = {}
+        split.commit_at = now + self._pace.stretch(COMMIT_NS)
+        if self._replicator and self._replicator.is_replicated(job.name):
+            return self._replicator.propose(job.name, result_rows(job, stored), now)
+        deliver = self._leases.deliver
+        return [effect for each in stored.items() for effect in deliver(job, *each, now)]
+
+
+def _is_stranded(job: ActiveJob) -> bool:
+    """Return whether placement has failed for a job that this node has never offered to any.
+
+    A job with a region is also stranded once the nodes that it has used have left the region.
+    """
+    if not job.unplaceable_count or job.being_placed or job.rows_held():
+        return False
+    if regions_of(job.row.spec.placement):
+        return not any(job.shards[shard].failures for shard in job.waiting)
+    return not any(watch.work_ns or watch.declined for watch in job.watches)
+
+
+def _holds(job: ActiveJob, child: ChildJob, shard: int) -> bool:
+    """Return whether a child's lease on one of its parent's rows is still valid (fencing)."""
+    epoch = child.epochs.get(shard)
+    return epoch is not None and (row := job.shards[shard]).epoch == epoch and row.phase not in IDLE
+
+
+def _next_child(job: ActiveJob, now: Instant) -> tuple[list[int], bytes]:
+    """Return the shards of a job's next child, and its encoded specification.
+
+    A job with stages is one child. Any other child is halved until it fits in a packet.
+    """
+    spec = without_reservations(job.row.spec)
+    waiting = (number for number in job.waiting if not job.is_backup(number))
+    shards = list(range(len(spec.shards)) if job.staged else islice(waiting, CHILD_SHARDS_MAX))
+    deadline_s = min(spec.deadline_s, max(1.0, (job.deadline - now) / SECOND))
+    while True:
+        own = tuple(spec.shards[shard] for shard in shards)
+        child = replace(spec, shards=own, sink=None, guardians=1, deadline_s=deadline_s)
+        if spec.parts:
+            used = replace(child, parts={}).cids
+            child = replace(child, parts=spec.parts_of(used))
+        data = msgspec.msgpack.encode(child)
+        if len(data) <= CHILD_BYTES_MAX or len(shards) == 1 or job.staged:
+            return shards, data
+        shards = shards[: len(shards) // 2]
+
+
+def _keep_log(job: ActiveJob, child: ChildJob, report: ChildReport, now: Instant) -> list[Effect]:
+    """Add the new log output in a child's report to its parent's log."""
+    effects: list[Effect] = []
+    for chunk in report.log:
+        if chunk.number >= child.log_first and chunk.shard < len(child.shards):
+            child.log_first = chunk.number + 1
+            job.log.add(now, child.shards[chunk.shard], chunk.node, chunk.text)
+            effects = [ReportJob(job.name, "said", child.shards[chunk.shard], chunk.node)]
+    return effects

@@ -1,0 +1,203 @@
+"""The table of jobs that this node coordinates, held in memory and persisted as rows."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+
+import msgspec
+
+from meshd.base.timers import Timers
+from meshd.core import Effect, Persist
+from meshd.routing.steady_clock import SteadyClock
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.identity import IdentityIndex
+from meshd.scheduler.jobs.states import (
+    JOB_ROW,
+    SHARD_ROW,
+    JobRow,
+    Phase,
+    ShardRow,
+    decode_job_row,
+    encode_job_row,
+    shard_rows,
+)
+from protocols.appended import shortened
+from protocols.types import Duration, Instant, JobId, NodeId
+
+ENDED_MAX = 1_024
+"""Maximum number of ended jobs kept for status queries. The oldest is evicted first."""
+
+
+class JobStore:
+    """Holds the jobs that this node coordinates, and builds the effects that persist them.
+
+    There is one stored row per job and one per shard. A change is durable only once the `Persist`
+    effect returned for it has been written.
+    """
+
+    def __init__(self, me: NodeId, steady: SteadyClock | None = None) -> None:
+        self._me = me
+        self.steady = steady or SteadyClock()
+        self.jobs: dict[JobId, ActiveJob] = {}
+        self.running: dict[JobId, ActiveJob] = {}
+        """The jobs for which `ActiveJob.running` holds."""
+        self.workers: dict[JobId, ActiveJob] = {}
+        """The jobs of executors' workers that have not ended."""
+        self.service_turns: Container[JobId] = ()
+        """The jobs that are turns of services. A turn that leaves its node has failed."""
+        self._begun: dict[JobId, ActiveJob] = {}
+        self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
+        """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
+        self.identities = IdentityIndex()
+        self._timers: Timers[JobId] = Timers()
+        self._stirred: dict[JobId, None] = {}
+        """The jobs whose entries in `_timers` may be out of date."""
+        self._failed: dict[JobId, None] = {}
+        """The running jobs that cannot complete, and that the next timer ends."""
+
+    def add(
+        self,
+        name: JobId,
+        row: JobRow,
+        shards: list[ShardRow] | None = None,
+        strict_ns: Duration = 0,
+    ) -> ActiveJob:
+        """Register a job and return it. Without `shards`, all of its shards start out waiting."""
+        fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
+        job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards, strict_ns)
+        self.jobs[name] = job
+        self.identities.add(name)
+        job.on_stored(self._stirred)
+        job.on_clock_jump(self.steady.ahead_ns - (row.ahead_ns or 0))
+        if job.running:
+            self.running[name] = job
+            if row.spec.piped:
+                self.workers[name] = job
+        return job
+
+    def begin_ending(self, job: ActiveJob, cause: JobEvent) -> None:
+        """Stop a job's timers and offers, because its end is about to be proposed."""
+        job.apply(cause)
+        del self.running[job.name]
+
+    def end(self, job: ActiveJob, row: JobRow) -> Persist:
+        """Mark a job as ended with its final `row`, and return the effect that persists the row."""
+        job.on_closed(row)
+        self.running.pop(job.name, None)
+        self.workers.pop(job.name, None)
+        self._ended_like(job)[job.name] = None
+        return self.keep_job(job)
+
+    def drop(self, job: ActiveJob) -> list[Effect]:
+        """Remove a job from memory, and return the effects that delete its stored rows."""
+        job.apply(JobEvent.DROPPED)
+        del self.jobs[job.name]
+        self.identities.discard(job.name)
+        self._ended_like(job).pop(job.name, None)
+        self.running.pop(job.name, None)
+        self.workers.pop(job.name, None)
+        keys = [shard_key(job.name, index) for index in range(len(job.shards))]
+        return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[ActiveJob]:
+        """Rebuild all jobs from the stored rows after a restart, and return them.
+
+        A shard that was in progress goes back to waiting and keeps its epoch. A finished shard
+        whose output feeds other shards keeps its holder: either that node still has the output, or
+        its lease will expire.
+        """
+        known = {key: shard_rows.decode(v) for key, v in rows if key.startswith(SHARD_ROW)}
+        for key, value in rows:
+            if not key.startswith(JOB_ROW):
+                continue
+            name = JobId(key[len(JOB_ROW) :])
+            row = decode_job_row(value)
+            producers = {index for shard in row.spec.shards for index in shard.takes}
+            runs = (*range(len(row.spec.shards)), *row.copies)
+            stored = [known.get(shard_key(name, number), ShardRow()) for number in range(len(runs))]
+            shards = [
+                _restored(stored[number], run in producers) for number, run in enumerate(runs)
+            ]
+            job = self.add(name, row, shards)
+            for number in job.waiting:
+                if holder := stored[number].holder:
+                    job.await_holder(number, holder)
+        for job in sorted(self.jobs.values(), key=lambda job: (job.row.ended_at, job.name)):
+            if job.has_ended:
+                self._ended_like(job)[job.name] = None
+        return list(self.jobs.values())
+
+    def _ended_like(self, job: ActiveJob) -> dict[JobId, None]:
+        workers, others = self._ended
+        if job.row.is_restored:  # It waits for its guardians or a retry, and is never evicted.
+            return {}
+        return workers if job.row.spec.piped else others
+
+    def forget_oldest(self) -> list[Effect]:
+        """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored.
+
+        The jobs of executors' workers go before all others: they are many, and have no results.
+        """
+        workers, others = self._ended
+        if len(workers) + len(others) < ENDED_MAX:
+            return []
+        return self.drop(self.jobs[next(iter(workers or others))])
+
+    def next_deadline(self) -> Instant | None:
+        self._update_timers()
+        return self._timers.next_deadline()
+
+    def take_due(self, now: Instant) -> list[ActiveJob]:
+        """Return the running jobs that have failed, or have a timer that is due."""
+        self._update_timers()
+        names = self._failed | dict.fromkeys(self._timers.pop_due(now))
+        self._failed = {}
+        self._stirred |= names
+        return [self.running[name] for name in names if name in self.running]
+
+    def begun(self) -> Mapping[JobId, ActiveJob]:
+        """Return the running jobs of which some row has a node, or has been delivered."""
+        self._update_timers()
+        return self._begun
+
+    def _update_timers(self) -> None:
+        for name in self._stirred:
+            job = self.running.get(name)
+            self._timers.set(name, job.next_deadline() if job else None)
+            if job is not None and job.count[Phase.WAITING] < len(job.shards):
+                self._begun[name] = job
+            else:
+                self._begun.pop(name, None)
+            if job is not None and job.failure_code:
+                self._failed[name] = None
+        self._stirred.clear()
+
+    def keep_job(self, job: ActiveJob) -> Persist:
+        """Return the effect that persists a job's current job row."""
+        return Persist(JOB_ROW + job.name, encode_job_row(job.row))
+
+    def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
+        """Return the effect that persists the current row of one shard."""
+        data = msgspec.msgpack.encode(shortened(job.shards[shard]))
+        return Persist(shard_key(job.name, shard), data)
+
+
+def _restored(row: ShardRow, is_consumed: bool) -> ShardRow:
+    """Reset a row to waiting, unless it is delivered or has an output for other shards."""
+    if row.phase is Phase.DELIVERED or (row.phase is Phase.FINISHED and is_consumed):
+        return row
+    return msgspec.structs.replace(row, phase=Phase.WAITING, holder=None)
+
+
+def shard_key(name: JobId, shard: int) -> str:
+    """Return the storage key of a shard's row."""
+    return f"{SHARD_ROW}{name}/{shard}"
+
+
+def persist_first(effects: list[Effect]) -> list[Effect]:
+    """Move all `Persist` effects to the front, keeping the order otherwise.
+
+    The rows are then written in one commit, and no message is sent before they are on disk.
+    """
+    return sorted(effects, key=lambda effect: not isinstance(effect, Persist))

@@ -1,0 +1,258 @@
+"""A guardian's copy of one job: its Raft member, and the files and checkpoints to take it over."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import bottleneck_bps
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
+from meshd.scheduler.jobs.ready_rows import blobs_in_order
+from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
+from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.messenger import PUSHED_MAX
+from meshd.scheduler.replication.leader import SUSPENDED
+from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
+from meshd.scheduler.replication.reconfiguration import MembershipChange
+from meshd.scheduler.replication.state import END_KEY
+from protocols.bounds import SHARDS_MAX
+from protocols.guard import CheckpointAvailable, Version
+from protocols.job import Traffic
+from protocols.types import MINUTE, Cid, Duration, Instant, JobId, NodeId
+
+LAPSE_NS = 2 * MINUTE
+"""Time after a job's deadline at which it is abandoned if no end has been committed."""
+
+FETCHES_MAX = 256
+"""Maximum number of a job's blobs that a guardian fetches at once.
+
+The next group is requested when all fetches of the current group have ended.
+"""
+
+
+@dataclass(slots=True)
+class ReplicatedJob:
+    """This node's replica of one job: its Raft member, and the blobs needed to take over."""
+
+    raft: RaftNode
+    local_deadline: Callable[[JobId, Instant], Instant] = lambda job, date: date
+    """Returns the mission time at which a job's deadline has surely passed, given its date."""
+    lapsed: bool = False
+    """Whether the job was abandoned long after its deadline without a committed end."""
+
+    leads: bool = False
+    """Whether the local coordinator has been told that this node leads the job."""
+    reported_rows: set[str] = field(default_factory=set)
+    """The keys of the rows that the local coordinator already knows about."""
+    reported_version: Version = 0
+    """The newest committed version whose rows have been passed to the local coordinator."""
+    accept_by: Instant | None = None
+    """Time at which the job is accepted even without all guardians; None once it is accepted."""
+    is_seeded: bool = False
+    """Whether the first members skipped the learner stage, and so may lack the job's blobs."""
+    membership: MembershipChange = field(default_factory=MembershipChange)
+    needs: GuardianNeeds = field(default_factory=GuardianNeeds)
+
+    strangers: tuple[NodeId, ...] = ()
+    """The latest nodes that have sent rows of a different job with the same id."""
+
+    home: NodeId | None = None
+    """The node at which the job was submitted, or None if that is unknown."""
+    long_id: JobId | None = None
+    """The id that the user gave if the job's identity shortens it, or None."""
+
+    copy_ns: Duration = 0
+    """Time that this node, as the first leader, adds to a learner's time to catch up."""
+    keeps_blobs: bool = False
+    """Whether this replica has started to fetch and pin the job's blobs."""
+    missing: dict[Cid, None] = field(default_factory=dict)
+    fetching: dict[Cid, None] = field(default_factory=dict)
+    kept: dict[Cid, None] = field(default_factory=dict)
+    fetch_at: Instant | None = None
+    """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
+    fetch_retries: int = 0
+    """Number of times that fetches were retried. Each retry turns to the next guardian."""
+    traffic: dict[NodeId, Traffic] = field(default_factory=dict)
+    """The transfers that brought the job's blobs to each guardian, as far as this node knows."""
+
+    checkpoints: dict[int, CheckpointAvailable] = field(default_factory=dict)
+    """Each shard's newest completely fetched checkpoint, kept in case this node takes over."""
+    arriving: dict[int, CheckpointAvailable] = field(default_factory=dict)
+    """The newer checkpoints that are still being fetched from the leader, by shard."""
+
+    @property
+    def has_job(self) -> bool:
+        """Whether this replica has received the rows that define the job."""
+        return f"{JOB_KEY}0" in self.raft.rows
+
+    @property
+    def shown_rows(self) -> dict[str, bytes]:
+        """The rows from which users are answered. They have the job's end only once it is final."""
+        rows = self.raft.rows
+        if END_KEY not in rows or self.raft.is_job_ended:
+            return rows
+        return {key: value for key, value in rows.items() if key != END_KEY}
+
+    @property
+    def lapses_at(self) -> Instant:
+        ends_at = self.local_deadline(self.raft.job, self.raft.hard_state.ends_at)
+        return ends_at + self.raft.pace.stretch(LAPSE_NS)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether this leader has suspended its timers for all followers."""
+        return all(progress.next_send_at == SUSPENDED for progress in self.raft.followers.values())
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the job's Raft group has fewer members than it should."""
+        return len(self.raft.hard_state.members) < self.membership.wanted
+
+    def is_election_due(self, now: Instant) -> bool:
+        due_at = None if self.raft.is_leader else self.raft.next_deadline()
+        return due_at is not None and due_at <= now < self.lapses_at
+
+    def next_deadline(self) -> Instant:
+        followers = self.raft.followers.values()
+        is_quiescent = not self.is_short and all(each.heard_at == SUSPENDED for each in followers)
+        needs_look = self.leads and not (is_quiescent or self.raft.is_job_ended)
+        look_at = self.membership.look_at if needs_look else None
+        times = (self.raft.next_deadline(), look_at, self.accept_by, self.fetch_at, self.lapses_at)
+        return min(at for at in times if at is not None)
+
+    def holders(self) -> tuple[NodeId, ...]:
+        """Return the members that are known to hold the job and its files, leader first."""
+        raft = self.raft
+        state = raft.hard_state
+        has_job = raft.has_blobs or raft.is_job_ended
+        absent = {node for node in raft.absent if node != raft.me or not has_job}
+        absent |= {raft.me} if state.is_provisional else set()
+        holders = (node for node in state.members if node not in absent)
+        return tuple(sorted(holders, key=lambda node: (node != state.voice, node)))
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the membership is committed and every member holds the job, as far as known."""
+        raft = self.raft
+        state = raft.hard_state
+        if len(self.holders()) < len(state.members):
+            return False
+        if raft.is_leader:
+            return raft.is_membership_committed
+        # A follower and its leader are a quorum of three members.
+        return not state.before and (raft.is_committed or len(state.members) <= 3)
+
+    # --- files of the job -----------------------------------------------------------------------
+
+    @property
+    def has_all_blobs(self) -> bool:
+        return self.keeps_blobs and not self.fetching and not self.missing
+
+    def keeps(self, cid: Cid) -> bool:
+        """Return whether this replica has pinned a blob, as a file or as a checkpoint."""
+        return cid in self.kept or any(each.state == cid for each in self.checkpoints.values())
+
+    def awaits(self, cid: Cid) -> bool:
+        """Return whether this replica is fetching a blob, as a file or as a checkpoint."""
+        return cid in self.fetching or any(each.state == cid for each in self.arriving.values())
+
+    def keep_blobs(self, me: NodeId) -> list[Effect]:
+        """Start fetching and pinning the job's blobs, unless that has already begun."""
+        if self.keeps_blobs or not self.has_job:
+            return []
+        self.keeps_blobs = True
+        row = job_row_from(self.raft.rows)
+        spec = row.spec
+        self.home = row.home
+        self.long_id = row.long_id
+        self.missing = dict.fromkeys(blobs_in_order(spec))
+        rows_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
+        self.raft.catch_up_ns = rows_ns + self.copy_ns
+        return self.fetch(me)
+
+    def allow_for_copy(
+        self, router: Router, me: NodeId, learner: NodeId, size_bytes: int, now: Instant
+    ) -> None:
+        """Give learners twice the time that the job's blobs need on the route to one of them.
+
+        A learner that is replaced while it copies a blob has used the slowest link for nothing.
+        """
+        if size_bytes and (route := router.predict(me, learner, now)):
+            self.copy_ns = 2 * transmission_ns(size_bytes, bottleneck_bps(router, route))
+
+    def fetch(self, me: NodeId) -> list[Effect]:
+        """Request the next group of missing blobs, unless fetches are in flight.
+
+        They come from the leader or, after a failure, from each guardian in turn. If the leader is
+        lost, this node may be the only one with the newest rows, and needs the blobs to be elected.
+        The other guardians that are known to hold the job are named as further sources, from which
+        a restarted leader also fetches what its disk has lost.
+        """
+        self.fetch_retries += self.fetch_at is not None
+        self.fetch_at = None
+        if self.fetching:
+            return []
+        sources = list(dict.fromkeys((self.raft.hard_state.voice or me, *self.raft.others)))
+        source = sources[self.fetch_retries % len(sources)]
+        holders = [node for node in self.holders() if node != me]
+        if source == me and holders:  # Just after a restart, a hint would have no route.
+            source = holders[0]
+        cids = list(islice(self.missing, FETCHES_MAX))
+        for cid in cids:
+            del self.missing[cid]
+            self.fetching[cid] = None
+        others = tuple(node for node in holders if node != source)
+        fallbacks = () if source == me else self.raft.others
+        return [
+            BlobWanted(cid, source, FETCH_NS, others=others, fallbacks=fallbacks) for cid in cids
+        ]
+
+    def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
+        """Push the job's small blobs to newly invited guardians, without waiting for requests."""
+        cids = [*self.kept, *self.fetching, *self.missing][:PUSHED_MAX]
+        return [BlobPushed(cid, node) for node in nodes for cid in cids]
+
+    def release_blobs(self) -> list[Effect]:
+        """Unpin all blobs and checkpoints that this replica keeps for the job."""
+        released = [BlobUnwanted(cid) for cid in (*self.kept, *self.fetching)]
+        self.keeps_blobs = False
+        self.kept = {}
+        self.fetching = {}
+        self.missing = {}
+        return [*released, *self.drop_checkpoints({*self.checkpoints, *self.arriving})]
+
+    # --- checkpoints of its shards --------------------------------------------------------------
+
+    def on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
+        """Fetch a checkpoint from the leader, unless one is already being fetched for the shard."""
+        if checkpoint.shard in self.arriving or source != self.raft.hard_state.voice:
+            return []
+        self.arriving[checkpoint.shard] = checkpoint
+        return [BlobWanted(checkpoint.state, source, FETCH_NS)]
+
+    def on_checkpoint_stored(self, cid: Cid) -> list[Effect]:
+        """Replace a shard's checkpoint if the newly stored blob is the one being fetched for it."""
+        shards = [shard for shard, entry in self.arriving.items() if entry.state == cid]
+        replaced = [self.checkpoints[i].state for i in shards if i in self.checkpoints]
+        self.checkpoints |= {shard: self.arriving.pop(shard) for shard in shards}
+        return [BlobUnwanted(state) for state in replaced]
+
+    def on_checkpoint_failed(self, cid: Cid) -> None:
+        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
+        self.arriving = {i: entry for i, entry in self.arriving.items() if entry.state != cid}
+
+    def take_checkpoints(self) -> tuple[CheckpointAvailable, ...]:
+        """Remove and return the stored checkpoints, for the coordinator to own after a takeover."""
+        checkpoints = tuple(self.checkpoints.values())
+        self.checkpoints = {}
+        return checkpoints
+
+    def drop_checkpoints(self, shards: Iterable[int]) -> list[Effect]:
+        """Release the stored and incoming checkpoints of shards that will not be resumed."""
+        tables = (self.checkpoints, self.arriving)
+        entries = [table.pop(shard, None) for shard in shards for table in tables]
+        return [BlobUnwanted(entry.state) for entry in entries if entry is not None]

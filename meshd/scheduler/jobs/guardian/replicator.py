@@ -1,0 +1,795 @@
+"""Replication of job records with Raft, so that a job survives the loss of its coordinator.
+
+Each replicated job has its own Raft group, whose members are called the job's guardians.
+`JobReplicator` runs this node's member of every group: it recruits guardians for the jobs submitted
+here, and acts as a guardian for the jobs of other nodes. A `ReplicatedJob` is one such member, and
+consists of a `RaftNode` and the blobs that a new leader would need.
+
+The coordinator learns of leadership changes and committed rows by polling for `ReplicationEvent`s.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from itertools import islice
+from random import Random
+from typing import TypeAlias
+
+import msgspec
+
+import protocols
+from meshd.base.timers import Timers
+from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
+from meshd.core.refusals import refusal
+from meshd.routing.blob_traffic import total_traffic
+from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.guardian.acceptance import Durability
+from meshd.scheduler.jobs.guardian.departed import DepartedJobs
+from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
+from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
+from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
+from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
+from meshd.scheduler.jobs.replicated_rows import (
+    JobEnd,
+    LedJob,
+    RecordCheck,
+    founders_of,
+    founders_row,
+    is_other_submission,
+    job_ends,
+    job_row_from,
+    job_to_rows,
+    results_in,
+    sinks_of,
+    view_of,
+)
+from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
+from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
+from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
+from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
+from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
+from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
+from protocols.errors import ProtocolError
+from protocols.features import V5
+from protocols.guard import (
+    AppendReply,
+    AppendRows,
+    CheckpointAvailable,
+    GuardMessage,
+    Incarnation,
+    JobExists,
+    MemberRemoved,
+    Members,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
+    RaftMessage,
+    RequestVote,
+    Term,
+    VoteReply,
+)
+from protocols.job import Traffic
+from protocols.jobspec import JobSpec
+from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
+
+GUARD_PORT = "guard"
+"""The mesh port on which the guardians of jobs exchange Raft messages."""
+
+GUARD_ROW = "guard/"
+"""Prefix of the storage keys of replicated rows. The job id and the row's key follow it."""
+
+REPLICAS = 3
+"""Default number of guardians (Raft members) of a job, provided that there are enough nodes."""
+
+REPLICATED_JOBS_MAX = 65_536
+"""Maximum number of job records that a node replicates, including those of ended jobs.
+
+At the limit, the oldest ended job is evicted first.
+"""
+
+ENDED_REPLICAS_MAX = 4_096
+"""Number of records of ended jobs from which each new record evicts one of them."""
+
+EARLIER_GUARDIAN_JOBS_MAX = 1_024
+"""Maximum number of running jobs that a leader gives a guardian of release 0.4.0 or earlier.
+
+Such a guardian has room for 4,096 jobs of all leaders, and needs heartbeats for each of them.
+"""
+
+QUIESCE_FROM = 8
+"""Number of groups with the same leader and follower from which the idle ones are quiesced."""
+
+SEARCHES_MAX = 256
+"""Number of jobs that may search for guardians in vain at the usual interval. More wait longer."""
+
+ACCEPT_NS = LOOK_NS + 2 * SECOND
+"""Maximum time that a new job waits for its guardians before it is reported as accepted anyway.
+
+It is long enough for a second search for members.
+"""
+
+ALONE_NS = 10 * SECOND
+"""Interval between attempts to replicate a job for which too few other nodes were available."""
+
+ALONE_MAX_NS = 5 * MINUTE
+"""Upper limit of that interval, which grows while the node has no contact at all."""
+
+QUORUM_LOST = "quorum-lost"
+"""The error code of a job that was abandoned because no quorum could commit its end."""
+
+MESSAGE_LIFETIME_NS = 30 * SECOND
+"""Time after which the mesh drops a Raft message, beyond a gap and the tolerance of its pass."""
+
+FETCH_AGAIN_NS = 5 * SECOND
+"""Delay before a guardian retries a failed fetch of one of a job's blobs."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationReady:
+    """Event: a new job's guardians have it, or the wait is over, so it can be reported accepted."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
+class RowsCommitted:
+    """Event: a quorum has stored these rows of a job, so the coordinator may act on them."""
+
+    job: JobId
+    rows: dict[str, bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class BecameLeader:
+    """Event: this node now leads a job's Raft group, and must resume the job from `rows`."""
+
+    job: JobId
+    rows: dict[str, bytes]
+    term: Term
+    checkpoints: tuple[CheckpointAvailable, ...] = ()
+    """The shard checkpoints that this node had completely fetched as a follower."""
+
+
+@dataclass(frozen=True, slots=True)
+class LostLeadership:
+    """Event: this node no longer leads a job's Raft group, and must stop coordinating the job."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
+class QuorumLost:
+    """Event: a job is long past its deadline, and no quorum was available to commit its end."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
+class IdTaken:
+    """Event: a guardian holds a different job with a new job's id, so the new job is refused."""
+
+    job: JobId
+
+
+ReplicationEvent: TypeAlias = (
+    ReplicationReady | RowsCommitted | BecameLeader | LostLeadership | QuorumLost | IdTaken
+)
+
+
+class JobReplicator:
+    """Runs this node's Raft member for every job that it replicates, as leader or follower.
+
+    Args:
+        coordinated: Returns the job with a given id that this node coordinates, or None.
+        rng: The source of this node's incarnation. Its seed must differ at each start.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        coordinated: Callable[[JobId], LedJob | None],
+        rng: Random,
+    ) -> None:
+        self._coordinated = coordinated
+        self._me = me
+        self._router = router
+        self._routes = routes = GuardianRoutes(me, router, loads.gaps)
+        self.runs_earlier_release = router.directory.runs_earlier_release
+        self._loads = loads
+        self._pace = router.pace
+        lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
+        self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, lifetime_ns)
+        self._table = ReplicaTable(me)
+        self.replicas = self._table.replicas
+        self.live = self._table.live
+        self.identities = self._table.identities
+        self._leading = LeaderQuiescence(
+            routes.trip_ns, routes.new_gap_waits(), self._pace, self._may_quiesce, self._on_resumed
+        )
+        self._following = FollowerQuiescence(
+            routes.trip_ns, routes.new_gap_waits(), self._pace, self._on_resumed
+        )
+        self._alone: dict[JobId, LedJob] = {}
+        """The jobs that had too few candidate guardians, or found no room."""
+        self._attempts = Timers[JobId]()
+        """The time of the next attempt to replicate each of those jobs."""
+        self._events: list[ReplicationEvent] = []
+        self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
+        """The incarnation in each follower's latest reply, and until when it is presumed alive."""
+        self._memory = GuardianMemory.from_random(rng)
+        self.departed = DepartedJobs()
+        self.was_removed: Callable[[JobId, Instant | None], bool] = lambda job, deadline: False
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def take_events(self) -> list[ReplicationEvent]:
+        """Return and clear the replication events that occurred since the last call."""
+        events = self._events
+        self._events = []
+        return events
+
+    def is_replicated(self, job: JobId) -> bool:
+        """Return whether this job has a Raft group here, so that its changes need a quorum."""
+        return job in self.replicas
+
+    def knows_ended(self, job: JobId) -> bool:
+        """Return whether this node's replica shows that the end of the job is committed."""
+        return job in self.replicas and self.replicas[job].raft.is_job_ended
+
+    def is_switching_sink(self, job: LedJob) -> bool:
+        """Return whether a change of sink is proposed or committed, but not yet applied
+        to `job`.
+        """
+        replica = self.replicas.get(job.name)
+        sinks = sinks_of(replica.raft.pending_rows) if replica else ()
+        return any(number > len(job.row.sinks) for number in sinks)
+
+    def proposed_end(self, job: JobId) -> JobEnd | None:
+        """Return the end of a job that has been proposed and may still be committed, or None."""
+        replica = self.live.get(job)
+        if replica is None or replica.raft.is_job_ended:
+            return None
+        end = replica.raft.pending_rows.get(END_KEY)
+        return None if end is None else job_ends.decode(end)
+
+    def members_of(self, job: JobId) -> tuple[NodeId, ...]:
+        """Return the guardians that hold a job as far as this node knows, leader first."""
+        return self.replicas[job].holders() if job in self.replicas else ()
+
+    def durability(self, job: JobId, spec: JobSpec) -> Durability:
+        """Return how well a job that this node coordinates or replicates is protected."""
+        usual = min(REPLICAS, len({self._me, *self._router.directory.members}))
+        wanted = spec.guardians or usual
+        replica = self.replicas.get(job)
+        if replica is None:
+            return Durability(1, wanted)
+        return Durability(len(replica.holders()), wanted, replica.is_settled)
+
+    def possible_leaders(self, job: JobId) -> Members:
+        """Return the members and learners that a shard's holder may contact to find the leader.
+
+        The result is empty if the job has ended or is not replicated here.
+        """
+        replica = self.replicas.get(job)
+        if replica is None or not replica.raft.rows or replica.raft.is_job_ended:
+            return ()
+        return (self._me, *replica.raft.others)[:GUARDIANS_MAX]
+
+    def view(self) -> tuple[JobView, ...]:
+        """Return a snapshot of every job of which this node has a replica."""
+        return tuple(self._view(name) for name in self.names())
+
+    def names(self) -> list[JobId]:
+        return [name for name, replica in self.replicas.items() if replica.has_job]
+
+    def find(self, name: JobId) -> JobView | None:
+        return self._view(name) if name in self.replicas and self.replicas[name].has_job else None
+
+    def _view(self, name: JobId) -> JobView:
+        replica = self.replicas[name]
+        view = view_of(name, replica.shown_rows)
+        if not replica.lapsed or view.row.status is not JobStatus.RUNNING:
+            return view
+        row = msgspec.structs.replace(view.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST)
+        return replace(view, row=row)
+
+    # --- commands from the coordinator ----------------------------------------------------------
+
+    def replicate(
+        self, job: LedJob, now: Instant, *, accepted: bool = False, at_once: bool = False
+    ) -> list[Effect]:
+        """Create a Raft group for a job, or schedule a retry if there are too few nodes.
+
+        Call `is_replicated` afterwards to find out whether a group was created.
+
+        Args:
+            accepted: The job has already been reported as accepted, so no `ReplicationReady` event
+                is needed.
+            at_once: Make the chosen nodes voting members from the start, if they all replied
+                recently for another job. Otherwise they begin as learners, because two unresponsive
+                members would block the job.
+        """
+        wanted = job.row.spec.guardians or REPLICAS
+        needs = GuardianNeeds.from_row(job.row)
+        others = self._candidates(needs, (), job.deadline, now) if wanted > 1 else []
+        # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
+        wanted = min(wanted, len(others) + 1 - len(others) % 2)
+        if wanted == 1 or len(self.live) >= REPLICATED_JOBS_MAX:
+            if job.row.spec.guardians != 1:
+                self._alone[job.name] = job
+                self._attempts.set(job.name, self._next_attempt(job, now))
+            return []
+        rows = job_to_rows(job)
+        effects = self._make_room()
+        parts_max = SPLIT_PARTS_MAX if len(job.row.spec.shards) > SHARDS_MAX else PARTS_MAX
+        if not fits_messages(rows, parts_max):
+            return effects
+        replica = self._add(job.name)
+        replica.membership.wanted = wanted
+        replica.leads = True
+        replica.needs = needs
+        replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
+        first = tuple(others[: wanted - 1])
+        replica.allow_for_copy(self._router, self._me, first[0], job.copied_bytes, now)
+        answers = (self._founders.get(node) for node in first)
+        replica.is_seeded = at_once and all(answer and answer[1] > now for answer in answers)
+        founders = first if replica.is_seeded else ()
+        rows |= founders_row({n: self._founders[n][0] for n in first if n in self._founders})
+        replica.reported_rows = set(rows)
+        output = replica.raft.bootstrap(rows, job.row.deadline, now, founders)
+        pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]
+        effects += [BlobPushed(cid, node) for node in replica.raft.others for cid in pushed]
+        return [*effects, *self._after(job.name, replica, output, now)]
+
+    def propose(self, job: JobId, rows: dict[str, bytes], now: Instant) -> list[Effect]:
+        """Propose rows to a job's Raft group. A `RowsCommitted` event follows once they commit."""
+        replica = self.replicas[job]
+        return self._after(job, replica, replica.raft.propose(rows, now), now)
+
+    def discard(self, job: JobId) -> list[Effect]:
+        """Delete the record of a job that its user has removed, even if it seems to be running."""
+        if job not in self.replicas:
+            return []
+        self._events.append(LostLeadership(job))
+        released = self._table.track_blobs(job, self.replicas[job].release_blobs())
+        return [*self._forget(job), *released]
+
+    def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
+        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
+
+        Earlier releases are not told if it depends on inputs, since they would use it with any.
+        """
+        replica = self.replicas.get(checkpoint.job)
+        nodes = replica.raft.others if replica else ()
+        if checkpoint.inputs is not None:
+            nodes = tuple(node for node in nodes if not self.runs_earlier_release(node))
+        return [self._send(node, checkpoint, now) for node in nodes]
+
+    # --- events and timers ----------------------------------------------------------------------
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
+        self.departed.restore(rows)
+        by_job: dict[JobId, dict[str, bytes]] = {}
+        for key, value in rows:
+            if key.startswith(GUARD_ROW):
+                job, _, row_key = key[len(GUARD_ROW) :].partition("/")
+                by_job.setdefault(JobId(job), {})[row_key] = value
+        effects: list[Effect] = []
+        for name, record in by_job.items():
+            replica = self._add(name)
+            replica.raft.restore(hard_states.decode(record.pop(HEAD_KEY)), record, now)
+            replica.leads = replica.raft.is_leader
+            if not replica.leads:
+                self._events.append(LostLeadership(name))  # The coordinator may not know yet.
+            effects += self._after(name, replica, RaftOutput(), now)
+        return effects
+
+    def on_message(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        """Handle a message on the guardian port."""
+        source = arrived.source
+        try:
+            message = protocols.GUARD.decode(arrived.payload)
+        except ProtocolError as error:
+            return [refusal(source, error)]
+        if isinstance(message, NodeHeartbeat | NodeHeartbeatReply):
+            return self._on_node_message(source, message, now)
+        name = message.job
+        if "/" in name:  # A slash separates the job id from the row key in storage keys.
+            bad_id = ProtocolError("bad-message", f"{name!r} is not a valid job id")
+            return [refusal(source, bad_id)]
+        if isinstance(message, CheckpointAvailable):
+            return self._on_checkpoint(source, message)
+        if isinstance(message, JobExists):
+            return self._on_job_exists(source, message, now)
+        if self._is_about_other_job(source, message):
+            return self._turn_away(source, message, now)
+        return self._on_raft_message(source, message, now)
+
+    def _on_raft_message(self, source: NodeId, message: RaftMessage, now: Instant) -> list[Effect]:
+        """Pass a message to a job's Raft member, which an append or a vote request may create."""
+        name = message.job
+        is_vouched = isinstance(message, RequestVote) and self._memory.proves_absence(message)
+        effects: list[Effect] = []
+        if is_new := name not in self.replicas:
+            effects = self._make_room()
+            is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
+            if not (isinstance(message, AppendRows) or is_vouched) or is_full:
+                return effects
+            if isinstance(message, AppendRows) and self.was_removed(name, message.ends_at):
+                return effects
+            self._add(name)
+        replica = self.replicas[name]
+        if is_vouched and isinstance(message, RequestVote):
+            replica.raft.vouch(message.ends_at or now)
+        output = replica.raft.on_message(source, message, now)
+        if isinstance(message, AppendReply) and source in replica.raft.others:
+            self._on_answer(source, message.incarnation, now)
+            if message.traffic is not None:
+                replica.traffic[source] = Traffic(*message.traffic)
+        if isinstance(message, AppendReply) and name in self.live:
+            self._leading.on_append_reply(replica.raft, source, message, now)
+        elif isinstance(message, AppendRows) and name in self.live:
+            self._following.on_append(replica.raft, source, message, output, now)
+        if output.refused:
+            key, why = min(output.refused.items())
+            reason = f"row {key!r} of job {name} cannot be read: {why}"
+            effects.append(refusal(source, ProtocolError("bad-row", reason)))
+            if is_new:
+                self._table.remove(name)
+                return effects
+        if is_new and name in self._alone:
+            # This node was restored from a backup that is older than the job's group.
+            del self._alone[name]
+            self._attempts.set(name, None)
+            self._events.append(LostLeadership(name))
+        return [*effects, *self._after(name, replica, output, now)]
+
+    def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
+        """Return whether a message is from the Raft group of a different job with the same id.
+
+        Ids can collide where they are not identities: in a mesh with earlier releases, and among
+        their stored jobs. The deadline, in nanoseconds, tells such jobs apart.
+        """
+        replica = self.replicas.get(message.job)
+        ends_at = None if isinstance(message, AppendReply | VoteReply) else message.ends_at
+        if replica is None:
+            job = self._coordinated(message.job)
+            return job is not None and ends_at not in (None, job.row.deadline)
+        if ends_at is None:
+            return source in replica.strangers
+        if replica.raft.hard_state.ends_at not in (0, ends_at):
+            return True
+        rows = message.rows if isinstance(message, AppendRows) and not message.base else ()
+        return is_other_submission(replica.raft.rows, rows)
+
+    def _turn_away(self, source: NodeId, message: RaftMessage, now: Instant) -> list[Effect]:
+        """Refuse to guard a job whose id is taken here. Its leader then invites another node."""
+        if not isinstance(message, AppendRows):
+            return []
+        replica = self.replicas.get(message.job)
+        if replica is not None and source not in replica.strangers:
+            replica.strangers = (*replica.strangers, source)[-GUARDIANS_MAX:]
+        if self.runs_earlier_release(source):
+            return []
+        return [self._send(source, JobExists(message.job, message.ends_at), now)]
+
+    def _on_job_exists(self, source: NodeId, reply: JobExists, now: Instant) -> list[Effect]:
+        """Dissolve the Raft group of a job whose id is taken, unless the job has been accepted."""
+        replica = self.live.get(reply.job)
+        if replica is None or replica.accept_by is None or source not in replica.raft.others:
+            return []
+        state = replica.raft.hard_state
+        if reply.ends_at != state.ends_at:
+            return []
+        removed = MemberRemoved(reply.job, *state.held, state.ends_at)
+        others = (node for node in replica.raft.others if node != source)
+        sent = [self._send(node, removed, now) for node in others]
+        self._events.append(IdTaken(reply.job))
+        effects = [*self._forget(reply.job), *replica.release_blobs(), *sent]
+        return self._table.track_blobs(reply.job, effects)
+
+    def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
+        """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
+        replica = self.live.get(checkpoint.job)
+        if replica is None or not replica.raft.rows:
+            return []
+        return self._table.track_blobs(checkpoint.job, replica.on_checkpoint(source, checkpoint))
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for name, replica in self._table.pop_awaiting(cid):
+            if cid in replica.fetching:
+                del replica.fetching[cid]
+                replica.kept[cid] = None
+                if not replica.leads and self._router.geometry.names:
+                    traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
+                    replica.traffic[self._me] = total_traffic(traffic)
+                effects += self._table.track_blobs(name, replica.fetch(self._me))
+                effects += self._after(name, replica, RaftOutput(), now)
+            effects += replica.on_checkpoint_stored(cid)
+        return effects
+
+    def on_blob_failed(self, cid: Cid, now: Instant) -> None:
+        """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
+        for name, replica in self._table.pop_awaiting(cid):
+            replica.on_checkpoint_failed(cid)
+            if cid in replica.fetching:
+                del replica.fetching[cid]
+                replica.missing[cid] = None
+                gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
+                replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
+                self._table.refresh(name, now)
+
+    def wake(self, now: Instant) -> list[Effect]:
+        effects = [self._send(node, beat, now) for node, beat in self._leading.wake(now)]
+        self._following.wake(now)
+        for name in self._attempts.pop_due(now):
+            job = self._alone.pop(name)
+            if job.running:
+                effects += self.replicate(job, now, accepted=True)
+        for name in self._table.due(now):
+            replica = self.live[name]
+            if replica.fetch_at is not None and replica.fetch_at <= now:
+                effects += self._table.track_blobs(name, replica.fetch(self._me))
+            effects += self._after(name, replica, replica.raft.wake(now), now)
+            if replica.lapses_at <= now and name in self.live:
+                effects += self._table.track_blobs(name, self._lapse(name, replica))
+        return effects
+
+    def next_deadline(self) -> Instant | None:
+        parts = (self._table, self._attempts, self._leading.timers, self._following.timers)
+        times = [part.next_deadline() for part in parts]
+        return min([at for at in times if at is not None], default=None)
+
+    # --- idle groups ----------------------------------------------------------------------------
+
+    def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
+        if self._table.led_groups[node] < QUIESCE_FROM or not self._runs_v5(node):
+            return False
+        is_retiring = self._router.outages.is_retiring
+        return not (is_retiring(self._me, now) or is_retiring(node, now))
+
+    def _runs_v5(self, node: NodeId) -> bool:
+        return V5 in advertised_by(self._router, node)
+
+    def _on_resumed(self, name: JobId, now: Instant) -> None:
+        replica = self.live[name]
+        if replica.leads and replica.membership.look_at <= now:
+            replica.membership.look_at = replica.raft.next_deadline() or now
+        self._table.refresh(name, now)
+
+    def _on_node_message(
+        self, source: NodeId, message: NodeHeartbeat | NodeHeartbeatReply, now: Instant
+    ) -> list[Effect]:
+        if isinstance(message, NodeHeartbeatReply):
+            self._leading.on_heartbeat_reply(source, message.session, now)
+            self._on_answer(source, message.incarnation, now)
+            return []
+        session = self._following.on_heartbeat(source, message.session, now)
+        return [self._send(source, NodeHeartbeatReply(session, self._incarnation), now)]
+
+    def _on_answer(self, node: NodeId, incarnation: Incarnation | None, now: Instant) -> None:
+        """Note a follower that may be a founding member of the next jobs, having room for them."""
+        if incarnation is None or not self._runs_v5(node):
+            self._founders.pop(node, None)
+        else:
+            self._founders[node] = (incarnation, now + self._pace.stretch(LEADER_HEARTBEAT_NS))
+
+    @property
+    def _incarnation(self) -> Incarnation | None:
+        """The incarnation for replies, or None if this node may soon have to ignore a new job."""
+        is_nearly_full = len(self.live) >= REPLICATED_JOBS_MAX * 7 // 8
+        return None if is_nearly_full else self._memory.incarnation
+
+    # --- one job --------------------------------------------------------------------------------
+
+    def _add(self, name: JobId) -> ReplicatedJob:
+        raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
+        replica = ReplicatedJob(raft, self._local_deadline)
+        raft.admission.incarnation = self._memory.incarnation_for(name)
+        raft.admission.founders = lambda: founders_of(raft.rows)
+        raft.admission.lists_absent = lambda leader: not self.runs_earlier_release(leader)
+        replica.raft.is_retiring = self._router.outages.is_retiring
+        replica.raft.gaps = self._routes.new_gap_waits()
+        self._table.add(name, replica)
+        return replica
+
+    def _local_deadline(self, name: JobId, date: Instant) -> Instant:
+        job = self._coordinated(name)
+        return job.deadline if job else self._router.steady.surely_at(date)
+
+    def _after(
+        self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
+    ) -> list[Effect]:
+        """Turn a Raft call's output into effects, then update blobs, events and membership."""
+        raft = replica.raft
+        effects = self._effects(name, output, now)
+        effects += replica.drop_checkpoints(results_in(output.rows))
+        if raft.is_job_ended:
+            effects += replica.release_blobs()
+            if raft.next_deadline() is None and name in self.live:
+                self._retire(name)
+        elif raft.rows and not replica.lapsed:
+            effects += replica.keep_blobs(self._me)
+        elif not raft.rows:
+            effects += replica.release_blobs()
+            if replica.home == self._me and name not in self.departed.jobs:
+                effects += self.departed.add(name, now)
+        if not raft.has_blobs and replica.has_all_blobs:
+            effects += self._effects(name, raft.on_blobs_ready(), now)
+        if replica.leads:
+            self._report_ready(name, replica, now)
+        self._report_changes(name, replica)
+        self._table.track_blobs(name, effects)
+        if name in self.live:
+            self._leading.review(raft, now)
+            self._following.review(raft, now)
+        if replica.leads:
+            effects += self._update_members(name, replica, now)
+        self._table.refresh(name, now)
+        return effects
+
+    def _effects(self, name: JobId, output: RaftOutput, now: Instant) -> list[Effect]:
+        rows: list[Effect] = [
+            Persist(f"{GUARD_ROW}{name}/{key}", value) for key, value in output.rows.items()
+        ]
+        messages = (
+            (node, self._identified(node, message, now)) for node, message in output.messages
+        )
+        return rows + [self._send(node, message, now) for node, message in messages]
+
+    def _identified(self, node: NodeId, message: RaftMessage, now: Instant) -> RaftMessage:
+        """Add the job's deadline, incarnations and sessions to a message, if `node` uses them."""
+        if self.runs_earlier_release(node):
+            return message
+        replica = self.replicas[message.job]
+        raft = replica.raft
+        ends_at = raft.hard_state.ends_at
+        match message:
+            case AppendRows() if message.job in self.live:
+                return self._leading.offer(raft, node, message, now)
+            case AppendReply():
+                own = replica.traffic.get(self._me)
+                sizes = own and (own.up_bytes, own.down_bytes, own.laser_bytes)
+                incarnation = self._incarnation
+                return msgspec.structs.replace(message, incarnation=incarnation, traffic=sizes)
+            case RequestVote():
+                incarnation = founders_of(raft.rows).get(node)
+                return msgspec.structs.replace(message, ends_at=ends_at, incarnation=incarnation)
+            case MemberRemoved():
+                return msgspec.structs.replace(message, ends_at=ends_at)
+            case _:
+                return message
+
+    def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
+        offer = self._messenger.send(node, message, now)
+        gap_ns = self._routes.gap_ns(node, now)
+        lifetime_ns = gap_ns + PASS_TOLERANCE_NS + offer.lifetime_ns
+        return replace(offer, lifetime_ns=lifetime_ns) if gap_ns else offer
+
+    def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
+        """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.
+
+        A job that ends before that is also reported, so that it is always accepted before it ends.
+        """
+        if replica.accept_by is None:
+            return
+        raft = replica.raft
+        is_complete = len(raft.hard_state.members) >= replica.membership.wanted
+        is_ready = is_complete and raft.is_membership_committed and not raft.hard_state.absent
+        is_ready = is_ready and (not replica.is_seeded or raft.do_all_have_blobs)
+        if is_ready or raft.is_job_ended or now >= replica.accept_by:
+            replica.accept_by = None
+            self._events.append(ReplicationReady(name))
+
+    def _report_changes(self, name: JobId, replica: ReplicatedJob) -> None:
+        """Queue events for the coordinator about leadership changes and newly committed rows."""
+        raft = replica.raft
+        if replica.leads and not raft.is_leader:
+            replica.leads = False
+            replica.accept_by = None
+            replica.reported_rows = set()
+            replica.reported_version = 0
+            self._events.append(LostLeadership(name))
+        if not raft.has_committed_in_term or replica.reported_version == raft.hard_state.settled:
+            return
+        replica.reported_version = raft.hard_state.settled
+        is_new_leader = not replica.reported_rows
+        rows = raft.committed_rows(replica.reported_rows)
+        replica.reported_rows.update(rows)
+        if is_new_leader:
+            replica.leads = True
+            row = job_row_from(raft.rows)
+            replica.membership.wanted = row.spec.guardians or REPLICAS
+            replica.needs = GuardianNeeds.from_row(row)
+            checkpoints = replica.take_checkpoints()
+            self._events.append(BecameLeader(name, rows, raft.hard_state.term, checkpoints))
+        elif rows:
+            self._events.append(RowsCommitted(name, rows))
+
+    def _update_members(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
+        """Grow a job's Raft group to the wanted size, and replace members that are lost."""
+
+        def find(taken: Collection[NodeId]) -> list[NodeId]:
+            return self._candidates(replica.needs, taken, replica.raft.hard_state.ends_at, now)
+
+        before = replica.raft.others
+        is_due = now >= replica.membership.look_at
+        output = replica.membership.update(replica.raft, find, now)
+        if not (output.messages or output.rows):
+            rounds = len(self.live) // SEARCHES_MAX if is_due and replica.is_waiting else 0
+            if rounds and (replica.is_short or replica.raft.unresponsive(now, GONE_NS)):
+                replica.membership.look_at += rounds * self._pace.stretch(LOOK_NS)
+            return []
+        pushed = replica.push_blobs(node for node in replica.raft.others if node not in before)
+        return [*pushed, *self._after(name, replica, output, now)]
+
+    def _candidates(
+        self, needs: GuardianNeeds, taken: Collection[NodeId], ends_at: Instant, now: Instant
+    ) -> list[NodeId]:
+        """Return the best nodes that could become guardians, as many as a job can need."""
+        router = self._router
+        ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
+        able = (node for node in ranked if needs.admits(router, node))
+        able = (node for node in able if not router.outages.is_retiring(node, now))
+        led = self._table.led_groups
+        able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._runs_v5(n))
+        until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
+        steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
+        return list(islice(steady, GUARDIANS_MAX))
+
+    def _next_attempt(self, job: LedJob, now: Instant) -> Instant:
+        """Return when to look again for the guardians of a job that has none."""
+        age_ns = now - job.row.submitted_at
+        until = self._loads.gaps.isolated_until(now) or now
+        interval_ns = ALONE_NS * (1 + len(self._alone) // SEARCHES_MAX)
+        return max(now + interval_ns, min(until, now + min(age_ns, ALONE_MAX_NS)))
+
+    def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
+        """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
+
+        If its end was never committed, a voting member reports the job's status as unknown.
+        """
+        self._retire(name)
+        raft = replica.raft
+        effects = replica.release_blobs()
+        if raft.is_job_ended:
+            return effects
+        if self._me not in raft.hard_state.voters:
+            return [*self._forget(name), *effects]
+        replica.lapsed = True
+        if replica.leads:
+            self._events.append(QuorumLost(name))
+            return effects
+        return [*effects, ReportJob(name, "unknown", code=QUORUM_LOST)]
+
+    def _retire(self, name: JobId) -> None:
+        self._table.retire(name)
+        self._leading.forget(name)
+        self._following.forget(name)
+
+    def _make_room(self) -> list[Effect]:
+        """Evict the ended job with the earliest deadline if a limit on replicas is reached."""
+        ended = len(self.replicas) - len(self.live)
+        if len(self.replicas) < REPLICATED_JOBS_MAX and ended < ENDED_REPLICAS_MAX:
+            return []
+        name = self._table.pop_oldest_ended()
+        return [] if name is None else self._forget(name)
+
+    def _forget(self, name: JobId) -> list[Effect]:
+        if name in self.live:
+            self._retire(name)
+        raft = self._table.remove(name).raft
+        self._memory.on_evicted(name)
+        return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

@@ -1,0 +1,1 @@
+"""The role of a node that runs shards for coordinators. Start with `shard_runner`."""

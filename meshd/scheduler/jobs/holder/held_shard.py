@@ -1,0 +1,242 @@
+"""The state of a shard on the node that holds it, from its offer to its release."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.core import BlobWanted, RunShard
+from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.slot_plan import Size
+from protocols.job import (
+    Adopt,
+    CheckpointSaved,
+    Finished,
+    InputsReady,
+    LogOutput,
+    Offer,
+    inputs_digest,
+)
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
+
+Lease = tuple[JobId, int, int]
+"""The identifier of one lease on a shard: (job id, shard number, epoch)."""
+
+MEGABYTE = 1 << 20
+"""Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
+
+
+WITHHELD_MAX = 8
+"""Number of a shard's latest log chunks that are kept while its coordinator is out of contact."""
+
+LOG_DROPPED = "[earlier output was dropped while the node was out of contact]\n"
+"""The log text that stands for the chunks beyond `WITHHELD_MAX`."""
+
+
+class RunState(StrEnum):
+    """The progress of a shard on the node that holds it."""
+
+    FETCHING = "fetching"
+    QUEUED = "queued"
+    RUNNING = "running"
+    DONE = "done"
+
+
+@dataclass(slots=True)
+class HeldShard:
+    """A shard that this node has accepted, from the offer until its release."""
+
+    scheduler: NodeId
+    """The node that currently coordinates the shard's job."""
+    offer: Offer
+    run: str
+    """The id by which workers know the run. It names the first lease, even after an adoption."""
+    state: RunState
+    missing: tuple[Cid, ...]
+    """The blobs that the shard needs and that have not arrived yet."""
+    since: Instant
+    """Time at which the shard was accepted, started or ended, whichever was latest."""
+    finished: Finished | None = None
+    failed: tuple[Cid, ...] = ()
+    """The blobs that could not be fetched. They are not pinned, so they must not be released."""
+    byte_hops: int = 0
+    """Network cost of fetching the shard's blobs, in bytes multiplied by links crossed."""
+    speed: float = 1.0
+    """Speed factor set at the start of the run; below 1 if the node is thermally throttled."""
+    saved: tuple[CheckpointSaved, ...] = ()
+    """The reports of the shard's latest checkpoints, whose blobs this node still keeps."""
+    lost: bool = False
+    """Whether the coordinator is gone or deposed, so that renewals go to all guardians."""
+    renewals: int = 0
+    """Number of renewals since the shard finished, which paces retransmission of its report."""
+    withheld: tuple[LogOutput | CheckpointSaved, ...] = ()
+    """The reports that wait for the next contact with the coordinator."""
+    secured_ns: Duration | None = None
+    """The shard's total run time at the coordinator's checkpoint, or None if it has none."""
+
+    @property
+    def lease(self) -> Lease:
+        """The current lease on the shard."""
+        return self.offer.job, self.offer.shard, self.offer.epoch
+
+    def ran_ns(self, now: Instant) -> Duration:
+        """Return the total time for which a running shard has run, on this node and on others."""
+        return self.offer.ran_ns + now - self.since
+
+    def withhold(self, report: LogOutput | CheckpointSaved) -> None:
+        """Keep the latest checkpoint and the end of the log for the next contact."""
+        reports = (*self.withheld, report)
+        logs = [each for each in reports if isinstance(each, LogOutput)]
+        if len(logs) > WITHHELD_MAX + 1:
+            logs = [replace(logs[0], text=LOG_DROPPED, stdout_offset=None), *logs[-WITHHELD_MAX:]]
+        saved = [each for each in reports if isinstance(each, CheckpointSaved)]
+        self.withheld = (*logs, *saved[-1:])
+
+    def take_withheld(self) -> tuple[LogOutput | CheckpointSaved, ...]:
+        reports = self.withheld
+        self.withheld = ()
+        return reports
+
+    @property
+    def blobs(self) -> list[tuple[Cid, NodeId]]:
+        """The blobs that the shard needs, each with the node to fetch it from.
+
+        That node is the coordinator or, for the output of an earlier stage, the node that ran it.
+        """
+        offer = self.offer
+        home = self.scheduler
+        model = [(cid, home) for cid in (offer.model, offer.state) if cid is not None]
+        files = [(file.cid, home) for file in offer.files]
+        if offer.options is not None:
+            files += [(cid, home) for cid in offer.options.cids]
+        return [*model, *_inputs_of(offer, home), *files]
+
+    def has(self, cid: Cid) -> bool:
+        """Return whether a blob is one that the shard needs, and that has already arrived."""
+        return cid not in self.missing and any(cid == needed for needed, _ in self.blobs)
+
+    def requests(self, blobs: Iterable[tuple[Cid, NodeId]], me: NodeId) -> list[BlobWanted]:
+        """Return the requests for some of the shard's `blobs`, each with its other known holders.
+
+        Whatever comes from the coordinator may also be at the job's guardians, which come last.
+        """
+        offer = self.offer
+        sources = {source.cid: source.nodes for source in offer.sources or ()}
+        requests = []
+        for cid, node in blobs:
+            others = tuple(other for other in sources.get(cid, ()) if other not in (node, me))
+            guardians = offer.guardians if node == self.scheduler else ()
+            fallbacks = tuple(other for other in guardians if other not in (node, me))
+            requests.append(BlobWanted(cid, node, FETCH_NS, offer.priority, others, fallbacks))
+        return requests
+
+    @property
+    def inputs_digest(self) -> bytes:
+        """The digest of the run's inputs and of the files that earlier stages pass to it."""
+        return inputs_digest(self.offer.inputs, self.offer.passed)
+
+    @property
+    def awaits_input(self) -> bool:
+        """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
+        return self.state is RunState.FETCHING and self.offer.waits_ns is not None
+
+    def add_inputs(self, ready: InputsReady) -> list[tuple[Cid, NodeId]]:
+        """Give a pipeline shard its remaining inputs, and return the blobs that this adds."""
+        offer = self.offer
+        shift = len(offer.inputs)
+        passed = (replace(each, position=shift + each.position) for each in ready.passed or ())
+        self.offer = replace(
+            offer,
+            inputs=(*offer.inputs, *ready.inputs),
+            waits_ns=None,
+            sources=(*(offer.sources or ()), *(ready.sources or ())) or None,
+            passed=(*(offer.passed or ()), *passed) or None,
+        )
+        added = _inputs_of(ready, self.scheduler)
+        self.missing = tuple(dict.fromkeys((*self.missing, *(cid for cid, _ in added))))
+        return added
+
+    def is_led_by(self, node: NodeId) -> bool:
+        """Return whether `node` is the job's coordinator, or a guardian that may have
+        taken over.
+        """
+        return node == self.scheduler or node in self.offer.guardians
+
+    def transfer_to(self, leader: NodeId, adopt: Adopt) -> None:
+        """Switch the shard to a new leader and lease epoch, while the run itself continues."""
+        self.scheduler = leader
+        self.lost = False
+        self.secured_ns = None
+        self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
+        self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
+        self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
+        self.renewals = 0
+
+    def repeats_report(self, *, is_in_gap: bool) -> bool:
+        """Count a renewal, and return whether it should retransmit the `Finished` report.
+
+        Retransmissions back off exponentially: they replace the 2nd, 4th, 8th... renewal. They also
+        replace a later renewal that has to wait in a gap, which may be all that a pass carries.
+        """
+        self.renewals += 1
+        return self.renewals > 1 and (is_in_gap or self.renewals & (self.renewals - 1) == 0)
+
+    def run_order(self) -> RunShard:
+        """Build the `RunShard` effect that tells a worker process to run this shard."""
+        offer = self.offer
+        speed = self.speed
+        scratch_mb = offer.limits.scratch_mb
+        passed = tuple((f"shard-{each.shard:04d}", each.archive) for each in offer.passed or ())
+        return RunShard(
+            run=self.run,
+            kind=offer.kind,
+            model=offer.model,
+            inputs=tuple(given.cid for given in offer.inputs),
+            command=offer.command,
+            wall_ns=round(offer.limits.wall_s * SECOND / speed),
+            memory_bytes=offer.limits.memory_mb * MEGABYTE,
+            output_bytes_max=offer.limits.output_mb * MEGABYTE,
+            estimate_ns=offer.estimate_ns,
+            fuel=offer.limits.fuel,
+            files=tuple((file.path, file.cid) for file in offer.files),
+            speed=speed,
+            sketch=offer.sketch,
+            checkpoint_ns=round(offer.limits.checkpoint_s * SECOND),
+            state=offer.state,
+            given_options=offer.options or UNSET,
+            scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
+            passed_files=passed or UNSET,
+            cores=offer.limits.slots if offer.limits.slots > 1 else UNSET,
+        )
+
+
+def _inputs_of(message: Offer | InputsReady, home: NodeId) -> list[tuple[Cid, NodeId]]:
+    """Return the inputs and the passed archives that a message names, each with its node.
+
+    An archive whose position names no input is fetched from the coordinator, `home`.
+    """
+    nodes = dict(enumerate(given.node for given in message.inputs))
+    archives = [(each.archive, nodes.get(each.position, home)) for each in message.passed or ()]
+    return [*((given.cid, given.node) for given in message.inputs), *archives]
+
+
+def expected_run_ns(offer: Offer) -> Duration:
+    """Return a shard's run time at speed 1: the coordinator's estimate, or else the job's own."""
+    return offer.estimate_ns if offer.expected_ns is None else offer.expected_ns
+
+
+def declared_size(offer: Offer) -> Size:
+    """Return the slots and the memory that an offered shard asks for.
+
+    Only `reserved_mb` reserves memory, so the offers of release 0.4.0 reserve none.
+    """
+    return Size(offer.limits.slots, offer.limits.reserved_mb or 0)
+
+
+def is_piped(offer: Offer) -> bool:
+    """Return whether an offered shard is an executor's worker, which serves calls over a pipe."""
+    return offer.options is not None and offer.options.piped

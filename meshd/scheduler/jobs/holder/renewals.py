@@ -1,0 +1,116 @@
+"""The holder's side of lease renewal, which repeats nothing into a predicted gap."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from meshd.core import PayloadLost
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
+from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.bounds import SHARDS_RENEWED_MAX
+from protocols.job import JobMessage, Leased, Offer, Renew
+from protocols.types import MILLISECOND, Duration, Instant, NodeId
+
+RENEWALS_A_LEASE = 3
+"""Number of renewals that a holder sends within one lease duration."""
+
+RENEWAL_GAP_MIN_NS = 500 * MILLISECOND
+"""Minimum interval between lease renewals, however short the lease in an offer is."""
+
+
+def renewal_ns(offer: Offer) -> Duration:
+    """Return the interval at which the lease in an offer must be renewed."""
+    return max(RENEWAL_GAP_MIN_NS, offer.lease_ns // RENEWALS_A_LEASE)
+
+
+class Renewals:
+    """Decides when a holder renews its leases, and with whom.
+
+    Behind a gap, one renewal waits in custody and the next is sent when that one has arrived. The
+    coordinator expects none sooner, because it predicts the same contact.
+    """
+
+    def __init__(self, me: NodeId, gaps: Gaps | None) -> None:
+        self._me = me
+        self._gaps = gaps
+        self.due_at: Instant | None = None
+        self._silent_until: dict[NodeId, Instant] = {}
+        """The predicted arrival of the renewal that is waiting for each node behind a gap."""
+        self._unreached: set[NodeId] = set()
+        """The nodes to which a message has been lost since the last renewal."""
+
+    def due_by(self, at: Instant) -> None:
+        self.due_at = at if self.due_at is None else min(self.due_at, at)
+
+    def gap_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return when a message to a node arrives, or None if the node is in contact."""
+        return self._gaps.arrival(node, now) if self._gaps else None
+
+    def on_packet_lost(self, lost: PayloadLost) -> None:
+        """Send the next renewal of an unreached coordinator's leases to the guardians as well.
+
+        A holder may never learn that its coordinator is gone: in a lattice, suspicions travel only
+        a few hops.
+        """
+        if lost.port == JOB_PORT and self.due_at is not None:
+            self._unreached.add(lost.destination)
+
+    def on_routes_changed(self, now: Instant) -> None:
+        """Resume the renewals sooner where a gap ends earlier than predicted."""
+        for node, until in self._silent_until.items():
+            self._silent_until[node] = min(until, self.gap_ends_at(node, now) or now)
+            self.due_by(self._silent_until[node])
+
+    def take(
+        self, held: Mapping[Lease, HeldShard], ended_by: Instant, now: Instant
+    ) -> list[tuple[NodeId, JobMessage]]:
+        """Build the messages that renew the held leases, and schedule the next ones.
+
+        If a shard's coordinator is lost, or a message to it was, its lease is also renewed with all
+        guardians of the job.
+
+        Args:
+            ended_by: A shard that ended by this time is overdue for release, so its `Finished`
+                report may be retransmitted in place of a renewal.
+        """
+        self.due_at = None
+        silent = {node: until for node, until in self._silent_until.items() if until > now}
+        gap_ends: dict[NodeId, Instant | None] = dict(silent)
+        leases: dict[NodeId, list[Leased]] = {}
+        messages: list[tuple[NodeId, JobMessage]] = []
+        for lease, shard in held.items():
+            others = [node for node in shard.offer.guardians if node != shard.scheduler]
+            is_in_doubt = shard.lost or shard.scheduler in self._unreached
+            for node in (*(others if is_in_doubt else ()), shard.scheduler):
+                awaited = self._awaited(shard, node)
+                if awaited not in gap_ends:
+                    gap_ends[awaited] = self.gap_ends_at(awaited, now)
+                self.due_by(
+                    silent.get(awaited) or gap_ends[awaited] or now + renewal_ns(shard.offer)
+                )
+                if awaited in silent:
+                    continue
+                is_leader = node == shard.scheduler
+                if is_leader and gap_ends[awaited] is None:
+                    messages += [(node, report) for report in shard.take_withheld()]
+                is_overdue = is_leader and shard.since <= ended_by
+                is_in_gap = gap_ends.get(node) is not None
+                if shard.finished and is_overdue and shard.repeats_report(is_in_gap=is_in_gap):
+                    messages.append((node, shard.finished))
+                else:
+                    leases.setdefault(node, []).append(Leased(*lease, shard.awaits_input))
+        self._unreached = set()
+        self._silent_until = {node: until for node, until in gap_ends.items() if until}
+        for node, leased in sorted(leases.items()):
+            for at in range(0, len(leased), SHARDS_RENEWED_MAX):
+                messages.append((node, Renew(tuple(leased[at : at + SHARDS_RENEWED_MAX]))))
+        return messages
+
+    def _awaited(self, shard: HeldShard, node: NodeId) -> NodeId:
+        """Return the node whose contact a renewal with `node` depends on.
+
+        A result of this node's own job waits for the sink.
+        """
+        is_result = node == self._me and shard.finished is not None
+        return shard.offer.sink or node if is_result else node

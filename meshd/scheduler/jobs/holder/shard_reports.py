@@ -1,0 +1,128 @@
+"""A holder's reports to coordinators: the logs, checkpoints and ends of shards."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.core import Effect, ShardFinished
+from meshd.network.blobs.server import pushed_bytes_max
+from meshd.routing.route_rates import RouteRates
+from meshd.scheduler.jobs.holder.held_shard import HeldShard
+from meshd.scheduler.jobs.holder.renewals import Renewals
+from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.timing import BATCH_NS
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.power.supply import Usage
+from protocols.job import CheckpointSaved, Finished, LogOutput
+from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
+from protocols.types import Instant, NodeId
+
+
+class ShardReports:
+    """Sends the reports on a node's shards. The ends of tiny shards are reported in batches.
+
+    Args:
+        accepts_batches: Returns whether a coordinator understands a batch of receipts.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        messenger: JobMessenger,
+        renewals: Renewals,
+        receipts: ReceiptSigner | None,
+        rates: RouteRates | None,
+        accepts_batches: Callable[[NodeId], bool],
+    ) -> None:
+        self._me = me
+        self._messenger = messenger
+        self._renewals = renewals
+        self._receipts = receipts
+        self._rates = rates
+        self._accepts_batches = accepts_batches
+        self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
+        """Ended shards waiting to be reported together, each with its receipt and small output."""
+        self.due_at: Instant | None = None
+        """Time at which `flush` must be called, or None if no report waits."""
+
+    def progress(
+        self, shard: HeldShard, report: LogOutput | CheckpointSaved, now: Instant
+    ) -> list[Effect]:
+        """Send a report to the coordinator, or keep it here while that is out of contact."""
+        if self._renewals.gap_ends_at(shard.scheduler, now):
+            shard.withhold(report)
+            return []
+        reports = (*shard.take_withheld(), report)
+        return [self._messenger.send(shard.scheduler, each, now) for each in reports]
+
+    def finish(
+        self,
+        shard: HeldShard,
+        event: ShardFinished,
+        usage: Usage | None,
+        now: Instant,
+        *,
+        has_more: bool,
+    ) -> list[Effect]:
+        """Report the end of a shard, now or later with the rest of its batch.
+
+        Args:
+            has_more: Whether further shards of the same job are queued here.
+        """
+        receipts = self._receipts
+        receipt = None
+        if receipts is not None:
+            receipt = receipts.receipt(shard.lease, event, usage, shard.byte_hops, now)
+        shard.finished = Finished(
+            *shard.lease,
+            code=event.code,
+            message=event.message[:1024],
+            output=event.output,
+            output_bytes=event.output_bytes,
+            wall_ns=event.wall_ns,
+            sketch=event.sketch,
+            out_files=None if event.out_files is UNSET else event.out_files,
+            out_files_bytes=event.out_files_bytes or None,
+            urgent=event.urgent or None,
+            traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]) if receipts else None,
+        )
+        # Delay the report only if no shard needs this output and the leader supports batches.
+        is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
+        is_batched = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
+        effects = [] if is_batched else self.flush(now)
+        self._unreported.append((shard, receipt, event.data))
+        if is_batched and has_more and len(self._unreported) < BATCH_SHARDS_MAX:
+            self.due_at = self.due_at or now + BATCH_NS
+            return effects
+        return effects + self.flush(now)
+
+    def discard(self, shard: HeldShard) -> None:
+        """Drop the pending report of a shard that the node no longer holds."""
+        self._unreported = [entry for entry in self._unreported if entry[0] is not shard]
+
+    def flush(self, now: Instant) -> list[Effect]:
+        """Sign and send all pending reports, first pushing each small output to its sink."""
+        ended = self._unreported
+        self._unreported = []
+        self.due_at = None
+        receipts = [receipt for _, receipt, _ in ended if receipt is not None]
+        signed = iter(self._receipts.sign(receipts) if receipts and self._receipts else ())
+        effects: list[Effect] = []
+        for shard, receipt, data in ended:
+            assert shard.finished is not None
+            shard.finished = replace(shard.finished, receipt=receipt and next(signed))
+            logs = (each for each in shard.take_withheld() if isinstance(each, LogOutput))
+            effects += [self._messenger.send(shard.scheduler, log, now) for log in logs]
+            sent = self._messenger.send(shard.scheduler, shard.finished, now)
+            output = shard.finished.output
+            sink = shard.offer.sink
+            if output is not None and data is not None and sink not in (None, self._me):
+                rate_bps = self._rates.to_bps(sink, now) if self._rates else inf
+                if len(data) <= pushed_bytes_max(rate_bps):
+                    effects.append(self._messenger.push(sink, output, data, now))
+            effects.append(sent)
+        return effects

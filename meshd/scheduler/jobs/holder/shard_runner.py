@@ -1,0 +1,749 @@
+"""The worker side of jobs: accepts shards from coordinators, fetches their inputs and runs them.
+
+`ShardRunner` answers probes and offers, starts a shard once its inputs, a slot and power are
+available, and renews the lease until the result is delivered. `admission` decides which work the
+node accepts, `placement.slots` decides the order in which queued shards run, and `shard_reports`
+informs the coordinators. Worker processes are controlled through the effects `RunShard` and
+`StopShard`. A `scheduler` argument is the node that coordinates the shard's job.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.base.timers import Timers
+from meshd.base.waits import REAL_TIME, Pace
+from meshd.core import (
+    BlobUnwanted,
+    Effect,
+    ShardCheckpointed,
+    ShardFinished,
+    ShardLogged,
+    StopShard,
+)
+from meshd.core.storage import DAMAGED
+from meshd.core.trust.trust import Trust
+from meshd.routing.local_health import LocalHealth
+from meshd.routing.outages import Outages
+from meshd.routing.route_rates import RouteRates
+from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
+from meshd.scheduler.jobs.holder.admission import ShardAdmission
+from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
+from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
+from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
+from meshd.scheduler.jobs.holder.held_shard import RunState as RunState
+from meshd.scheduler.jobs.holder.held_shard import declared_size, is_piped
+from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_run_ns
+from meshd.scheduler.jobs.holder.overdue import OverdueRuns
+from meshd.scheduler.jobs.holder.preemption import Preemption
+from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
+from meshd.scheduler.jobs.holder.shard_reports import ShardReports
+from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.slot_plan import Size
+from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
+from meshd.scheduler.power.forecast import UNFORESEEN_NS
+from meshd.scheduler.power.supply import Mains, PowerSupply
+from protocols.bounds import SPEED_MIN
+from protocols.job import (
+    DISPLACED,
+    JOB_END_CODES,
+    PREEMPTED,
+    Accept,
+    Adopt,
+    Bid,
+    CheckpointSaved,
+    CheckpointStored,
+    Decline,
+    Finished,
+    InputsReady,
+    LogOutput,
+    NotLeader,
+    Offer,
+    Probe,
+    Release,
+    inputs_digest,
+)
+from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
+from protocols.platforms import best_platform, image_for, platform_in
+from protocols.record import Beacon, PowerForecast
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+
+SAVED_MAX = 2
+"""Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
+
+RELEASED_TRIPS = 4
+"""Number of one-way trips between the end of a shard and the arrival of its release.
+
+They are the report, the request for the output, the output, and the release.
+"""
+
+EPOCHS_BACK_MAX = 4
+"""Number of epochs before that of an offer in which a node looks for a run of the same shard."""
+
+OUTAGE_RETRY_NS = 5 * SECOND
+"""Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
+
+
+STALE_LOAD = (-1, 0.0)
+"""The cache key that makes a node compute its load again, because no schedule has it."""
+
+NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
+"""The load beacon of a draining node. It advertises no slots, so that no work is offered."""
+
+
+class ShardRunner:
+    """Accepts, queues and runs shards within the node's slots, and publishes the node's load.
+
+    Args:
+        features: Returns the features that this node advertises, which name its platforms.
+        forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
+        is_v5: Returns whether a coordinator understands the messages that release 0.5.0 added.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        policy: WorkPolicy,
+        trust: Trust,
+        supply: PowerSupply | None = None,
+        receipts: ReceiptSigner | None = None,
+        pace: Pace = REAL_TIME,
+        health: LocalHealth | None = None,
+        accepts_batches: Callable[[NodeId], bool] = lambda node: False,
+        features: Callable[[], Sequence[str]] = tuple,
+        outages: Outages | None = None,
+        gaps: Gaps | None = None,
+        rates: RouteRates | None = None,
+        forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
+        is_v5: Callable[[NodeId], bool] = lambda node: False,
+    ) -> None:
+        self._is_v5 = is_v5
+        self._forecast_end = forecast_end
+        self._features = features
+        self._outages = outages or Outages(me)
+        self._fetching: dict[Lease, HeldShard] = {}
+        """The held shards that have not yet received all of their inputs."""
+        self._me = me
+        self.policy = policy
+        self.supply = supply or Mains()
+        self._receipts = receipts
+        self._health = health or LocalHealth()
+        self._messenger = JobMessenger(me, "h", pace)
+        self.held: dict[Lease, HeldShard] = {}
+        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
+        self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
+        self._runs: dict[str, HeldShard] = {}
+        """The running shards, by the ids under which workers know them."""
+        self._job_deadlines: Timers[Lease] = Timers()
+        self._gaps = gaps
+        self.renewals = Renewals(me, gaps)
+        self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
+        self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
+        self._reports = ShardReports(
+            me, self._messenger, self.renewals, receipts, rates, accepts_batches
+        )
+        self._replica_slots = 0.0
+        """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
+        self.beacon_publisher = BeaconPublisher()
+        self._idle = self._load = policy.idle
+        self._load_of = (0, 1.0)
+        """The (schedule change count, speed) for which the cached `_load` was computed."""
+
+    def view(self) -> tuple[tuple[Lease, HeldShard], ...]:
+        return tuple((lease, self.held[lease]) for lease in sorted(self.held))
+
+    def next_deadline(self) -> Instant | None:
+        times = (
+            self._job_deadlines.next_deadline(),
+            self._overdue.next_deadline(),
+            self.beacon_publisher.publish_at,
+            self.renewals.due_at,
+            self._reports.due_at,
+            self.schedule.look_at,
+            self.supply.next_deadline(),
+        )
+        return min((at for at in times if at is not None), default=None)
+
+    def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
+        """Return the code with which this node declines such work whatever its load, or ""."""
+        return self.admission.policy_refusal(scheduler, kind)
+
+    def child_refusal(self, parent: NodeId) -> str:
+        """Return the code with which this node declines to host a child job, or "" if it may."""
+        return self.admission.child_refusal(parent)
+
+    def foreign_quota(self, scheduler: NodeId) -> int | None:
+        """Return the number of slots that a node's operator may use, or None if it has no limit."""
+        return self.admission.foreign_quota(scheduler)
+
+    # --- messages from coordinators -------------------------------------------------------------
+
+    def on_probe(
+        self, scheduler: NodeId, probe: Probe, now: Instant, behind_ns: Duration = 0
+    ) -> list[Effect]:
+        """Answer a probe with a bid that says when work could start here, and reserve a slot.
+
+        If the node would decline the work, the bid carries the reason as its code instead.
+
+        Args:
+            behind_ns: How long the links on the probe's path are busy with other transfers.
+        """
+        schedule = self.schedule
+        declared = Size(probe.slots or 1, probe.memory_mb or 0)
+        size = schedule.occupied_by(declared)
+        task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
+        code = self.admission.decide(scheduler, probe.kind, declared, task).code
+        if not code and self._outages.obstacle(self._me, now, probe.work_ns):
+            code = "outage"
+        begins = None if code else self.supply.earliest(probe.work_ns, now, declared.slots)
+        if begins is None:
+            begins = now
+            code = code or self.supply.shortage
+        preemptible = self._preemption.losses(now)
+        times = () if code else schedule.free_ns(now, probe.priority, size, preemptible)
+        free_ns = tuple(max(at, begins - now) for at in times)
+        until = now + probe.hold_ns
+        if not code and not schedule.hold(
+            scheduler, probe.ask, probe.priority, probe.work_ns, until, size
+        ):
+            code = "holds-full"
+        bid = Bid(probe.ask, code or "ok", free_ns, schedule.speed, behind_ns)
+        return [self._messenger.send(scheduler, bid, now)]
+
+    def on_offer(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
+        """Accept an offered shard and fetch its blobs, or decline it with a code.
+
+        This is idempotent: a repeated offer is accepted again, but the shard runs only once. A full
+        node hands back a queued shard if the offer outranks it.
+        """
+        lease = (offer.job, offer.shard, offer.epoch)
+        accept = self._messenger.send(scheduler, Accept(*lease), now)
+        known = self.held.get(lease)
+        if known is not None and known.scheduler != scheduler:
+            return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
+        if known is not None:
+            return [accept]
+        if adoption := self._adoption_for(scheduler, offer, now):
+            return self._on_adopt(scheduler, adoption, now)
+        expected_ns = expected_run_ns(offer)
+        declared = declared_size(offer)
+        size = self.schedule.occupied_by(declared)
+        task = SlotTask(scheduler, offer.priority, expected_ns, now, size=size, user=offer.user)
+        refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
+        if code := refusal or self._image_refusal(offer):
+            return [self._messenger.send(scheduler, Decline(*lease, code), now)]
+        if self._outages.obstacle(self._me, now, expected_ns):
+            decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
+            return [self._messenger.send(scheduler, decline, now)]
+        begins = self.supply.earliest(expected_ns, now, declared.slots)
+        if begins is None or _is_powered_too_late(offer, begins, now):
+            late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
+            return [self._messenger.send(scheduler, late, now)]
+        # The new shard pins its blobs first, because the displaced one may share them.
+        shard = self._hold(scheduler, _with_own_wheels(offer, self._features), task, now)
+        effects: list[Effect] = [*shard.requests(shard.blobs, self._me)]
+        if displaced is not None:
+            effects += self._hand_back(displaced, DISPLACED, now)
+        if displaced is not None or not shard.missing:
+            effects += self._start(now)
+        # Send `Accept` last: the coordinator may be this node, and may release a result at once.
+        return [*effects, accept]
+
+    def _hold(self, scheduler: NodeId, offer: Offer, task: SlotTask, now: Instant) -> HeldShard:
+        """Record an accepted shard, and queue its task."""
+        run = f"{offer.job}/{offer.shard}/{offer.epoch}"
+        shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
+        shard.missing = tuple(dict.fromkeys(cid for cid, _ in shard.blobs))
+        if offer.state is not None and self._is_v5(scheduler):
+            shard.secured_ns = offer.ran_ns
+        self.held[shard.lease] = self._fetching[shard.lease] = shard
+        task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
+        self.schedule.add(shard.lease, task)
+        self._job_deadlines.set(shard.lease, offer.ends_at)
+        self.renewals.due_by(now + renewal_ns(offer))
+        return shard
+
+    def _adoption_for(self, scheduler: NodeId, offer: Offer, now: Instant) -> Adopt | None:
+        """Return the adoption that an offer amounts to if the same run is here already, or None.
+
+        A coordinator behind a gap repeats an offer under a new epoch if it has heard no answer.
+        """
+        for epoch in range(max(0, offer.epoch - EPOCHS_BACK_MAX), offer.epoch):
+            shard = self.held.get((offer.job, offer.shard, epoch))
+            if shard is None or shard.scheduler != scheduler or offer.waits_ns is not None:
+                continue
+            is_sound = shard.finished is None or shard.finished.code == "ok"
+            is_same = shard.inputs_digest == inputs_digest(offer.inputs, offer.passed)
+            if is_sound and is_same and self._gaps and self._gaps.is_intermittent(scheduler, now):
+                return Adopt(offer.job, offer.shard, offer.epoch, epoch, offer.guardians)
+        return None
+
+    def _image_refusal(self, offer: Offer) -> str:
+        """Return the code with which to decline an image that this node cannot run, or ""."""
+        image = offer.options and offer.options.image
+        return "kind-not-allowed" if image and not image_for(image, self._features()) else ""
+
+    def on_inputs(self, scheduler: NodeId, ready: InputsReady, now: Instant) -> list[Effect]:
+        """Give a waiting pipeline shard its inputs, or update the time when they are expected."""
+        lease = (ready.job, ready.shard, ready.epoch)
+        shard = self.held.get(lease)
+        if shard is None or shard.scheduler != scheduler or not shard.awaits_input:
+            return []
+        if ready.waits_ns is not None:
+            self.schedule.expect(lease, now + ready.waits_ns)
+            return self._start(now)
+        if not ready.inputs:
+            self.schedule.mark_first(lease)
+        wanted = shard.requests(shard.add_inputs(ready), self._me)
+        return [*wanted, *self._start(now)]
+
+    def on_checkpoint_stored(
+        self, scheduler: NodeId, stored: CheckpointStored, now: Instant
+    ) -> list[Effect]:
+        """Note that the coordinator has a shard's checkpoint, so that it may be preempted."""
+        shard = self.held.get((stored.job, stored.shard, stored.epoch))
+        if shard is None or shard.scheduler != scheduler:
+            return []
+        if shard.secured_ns is None:  # The beacon now invites work that would preempt the shard.
+            self._load_of = STALE_LOAD
+        shard.secured_ns = max(stored.ran_ns, shard.secured_ns or 0)
+        return self._start(now) if self.schedule.waiting else []
+
+    def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
+        """Stop and discard a shard whose lease has ended, and start queued work in its place.
+
+        If the whole job has ended, its other shards go too. They would otherwise start in the freed
+        slot, one after another, until their own releases arrive.
+        """
+        lease = (release.job, release.shard, release.epoch)
+        shard = self.held.get(lease)
+        if shard is None or not shard.is_led_by(scheduler):
+            return []
+        if release.code == "unknown-job" and scheduler != shard.scheduler:
+            return []  # That node is no longer a guardian of the job.
+        ended = [lease]
+        if release.code in JOB_END_CODES:
+            ended += [
+                other
+                for other, each in self.held.items()
+                if other != lease and other[0] == release.job and each.is_led_by(scheduler)
+            ]
+        return [*(effect for each in ended for effect in self._drop(each, now)), *self._start(now)]
+
+    # --- coordinator failover -------------------------------------------------------------------
+
+    def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
+        """React to the failure detector's new verdict on a node that coordinates shards held here.
+
+        While that node is "gone", renewals are also sent to the job's other guardians. A shard that
+        still lacks files goes on fetching them, because the guardians have them too.
+        """
+        shards = [shard for shard in self.held.values() if shard.scheduler == node]
+        for shard in shards:
+            shard.lost = verdict == "gone"
+        return self._renew(now) if shards and verdict == "gone" else []
+
+    def drop_revoked(self, is_revoked: Callable[[NodeId], bool], now: Instant) -> list[Effect]:
+        """Stop and discard the shards whose coordinator's certificate has been revoked."""
+        leases = [lease for lease, shard in self.held.items() if is_revoked(shard.scheduler)]
+        effects = [effect for lease in leases for effect in self._drop(lease, now)]
+        return [*effects, *self._start(now)] if leases else []
+
+    def on_new_leader(
+        self, source: NodeId, message: NotLeader | Adopt, now: Instant
+    ) -> list[Effect]:
+        """Handle a new leader's `Adopt`, or a `NotLeader` redirect that lists possible leaders."""
+        if isinstance(message, Adopt):
+            return self._on_adopt(source, message, now)
+        for shard in self.held.values():
+            if shard.offer.job == message.job and shard.is_led_by(source):
+                shard.offer = replace(shard.offer, guardians=message.guardians)
+                shard.lost |= source == shard.scheduler
+        return []
+
+    def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
+        """Transfer a held shard to the job's new leader under a new epoch, without
+        restarting it.
+        """
+        before = (adopt.job, adopt.shard, adopt.held)
+        lease = (adopt.job, adopt.shard, adopt.epoch)
+        shard = self.held.get(before)
+        if shard is None or not shard.is_led_by(leader) or adopt.epoch <= adopt.held:
+            return [self._messenger.send(leader, Decline(*lease, "not-held"), now)]
+        reports = self._reports.flush(now)
+        if self._fetching.pop(before, None):
+            self._fetching[lease] = shard
+        del self.held[before]
+        self.held[lease] = shard
+        self.schedule.rename(before, lease, leader)
+        shard.transfer_to(leader, adopt)
+        self._cancel_timers(before)
+        self._job_deadlines.set(lease, shard.offer.ends_at)
+        if shard.state is RunState.RUNNING:
+            self._watch_run(shard, now)
+        if shard.finished is not None and self._receipts is not None:
+            shard.finished = self._receipts.renewed(shard.finished)
+        messages = [Accept(*lease), *shard.saved[-1:], shard.finished]
+        return reports + [self._messenger.send(leader, m, now) for m in messages if m is not None]
+
+    # --- events from the blob store and workers -------------------------------------------------
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        for shard in self._fetching.values():
+            if cid in shard.missing:
+                shard.missing = tuple(other for other in shard.missing if other != cid)
+                shard.byte_hops += self._receipts.take_byte_hops(cid) if self._receipts else 0
+        return self._start(now)
+
+    def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
+        """Fail every shard that is still waiting for a blob that could not be fetched.
+
+        A shard whose coordinator has only missed its passes fetches the blob again instead. One
+        that has lost its leader is dropped, so that the next leader counts no failure.
+        """
+        effects: list[Effect] = []
+        for lease, shard in list(self._fetching.items()):
+            if cid not in shard.missing:
+                continue
+            is_cut_off = shard.lost and code == "fetch-timeout"
+            if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
+                effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
+                continue
+            shard.failed += (cid,)
+            if shard.lost and shard.offer.guardians:
+                effects += self._drop(lease, now)
+            elif shard.state is RunState.FETCHING:
+                effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
+        return effects
+
+    def on_blob_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Report the shards that wait to run on a damaged blob, or whose output it is.
+
+        Their coordinators place them again. A running shard reports the damage itself, if it has
+        not read the blob yet.
+        """
+        effects: list[Effect] = []
+        for shard in list(self.held.values()):
+            made = shard.finished
+            if made is not None and cid in (made.output, *(made.out_files or ())):
+                lost = Finished(*shard.lease, DAMAGED, f"blob {cid}", None, 0, 0)
+                effects += [
+                    *self._reports.flush(now),
+                    self._messenger.send(shard.scheduler, lost, now),
+                ]
+            elif shard.state in (RunState.FETCHING, RunState.QUEUED) and shard.has(cid):
+                effects += self._finish(
+                    shard, ShardFinished(shard.run, DAMAGED, f"blob {cid}"), now
+                )
+        return effects
+
+    def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
+        """Report a run that a worker has ended, and start queued work in the freed slot."""
+        shard = self._runs.get(event.run)
+        if shard is None:
+            made = (event.output, *(event.out_files or ()))
+            effects: list[Effect] = [BlobUnwanted(cid) for cid in made if cid]
+            if event.run in self.schedule.stopping:
+                self.schedule.mark_stopped(event.run)
+                effects += self._start(now)
+            return effects
+        reports = self._finish(shard, event, now)
+        # If this node coordinates the job, a report may stop the next run, so that starts first.
+        return [*self._start(now), *reports]
+
+    def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
+        """Forward a running shard's log output to its coordinator."""
+        shard = self._runs.get(event.run)
+        if shard is None:
+            return []
+        offset = None if event.stdout_offset is UNSET else event.stdout_offset
+        return self._reports.progress(shard, LogOutput(*shard.lease, event.text, offset), now)
+
+    def on_checkpoint(self, event: ShardCheckpointed, now: Instant) -> list[Effect]:
+        """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
+        shard = self._runs.get(event.run)
+        if shard is None:
+            return [BlobUnwanted(event.state)]
+        inputs = shard.inputs_digest if shard.offer.inputs else None
+        wants_ack = self._is_v5(shard.scheduler) or None
+        latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
+        saved = (*shard.saved, latest)
+        shard.saved = saved[-SAVED_MAX:]
+        old = saved[:-SAVED_MAX]
+        sent = self._reports.progress(shard, latest, now)
+        return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), *sent]
+
+    # --- time, drains and beacons ---------------------------------------------------------------
+
+    def wake(self, now: Instant) -> list[Effect]:
+        """Handle due timers: batched reports, renewals, job deadlines, power and reserved slots."""
+        report_at = self._reports.due_at
+        effects = self._reports.flush(now) if report_at is not None and report_at <= now else []
+        if self.renewals.due_at is not None and self.renewals.due_at <= now:
+            effects += self._renew(now)
+        # Drop shards past their job's deadline: the release may be lost or unable to reach us.
+        ended = self._job_deadlines.pop_due(now)
+        for lease in ended:
+            effects += self._drop(lease, now)
+        effects += self._overdue.wake(now)
+        power_at = self.supply.next_deadline()
+        look_at = self.schedule.look_at
+        is_power_due = power_at is not None and power_at <= now
+        if is_power_due:
+            for run in self.supply.over_budget(now):
+                effects += self._hand_back(self._runs[run].lease, self.supply.shortage, now)
+        is_slot_free = look_at is not None and look_at <= now
+        return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
+
+    def on_clock_jump(self, by_ns: Duration) -> None:
+        """Move the deadlines and the starts of the held shards, since no time has passed."""
+        for lease, shard in self.held.items():
+            shard.since += by_ns
+            shard.offer = replace(shard.offer, ends_at=shard.offer.ends_at + by_ns)
+            self._job_deadlines.set(lease, shard.offer.ends_at)
+
+    def set_draining(self, draining: bool) -> None:
+        """Stop or resume accepting shards, without affecting those that the node holds."""
+        self.admission.is_draining = draining
+
+    def drain(self, until: Instant, now: Instant) -> list[Effect]:
+        """Stop accepting shards, and hand back those that are not expected to finish by `until`."""
+        self.admission.is_draining = True
+        effects: list[Effect] = []
+        for lease, shard in list(self.held.items()):
+            ends_at = shard.since + expected_run_ns(shard.offer)
+            ends_in_time = shard.state is RunState.RUNNING and ends_at <= until
+            if shard.state is not RunState.DONE and not ends_in_time:
+                decline = Decline(*lease, "draining")
+                effects.append(self._messenger.send(shard.scheduler, decline, now))
+                effects += self._drop(lease, now)
+        return effects
+
+    def _make_way(self, now: Instant) -> list[Effect]:
+        """Hand back the shards that cannot finish before this node's next planned outage.
+
+        A running shard that saves checkpoints stays until the last moment, because its progress is
+        not lost. Any other leaves as soon as it is known to be too long.
+        """
+        stops_at = self._outages.work_ends_at(self._me, now)
+        if stops_at is None:
+            return []
+        effects: list[Effect] = []
+        running, waiting = self.schedule.view()
+        for lease in (*running, *waiting):
+            shard = self.held[lease]
+            run_ns = round(expected_run_ns(shard.offer) / shard.speed)
+            if shard.state is RunState.RUNNING:
+                ends_at = now if shard.offer.limits.checkpoint_s else shard.since + run_ns
+                must_go = max(now, ends_at) >= stops_at
+            else:
+                must_go = self._outages.obstacle(self._me, now, run_ns) is not None
+            if must_go:
+                effects += self._hand_back(lease, "outage", now, now + OUTAGE_RETRY_NS)
+        return effects
+
+    def on_outages_changed(self, now: Instant) -> list[Effect]:
+        """Hand back the shards that an outage would interrupt, and start others in their slots."""
+        return self._start(now) if self._outages.may_stop(self._me) else []
+
+    def on_replica_load(self, slots: float, now: Instant) -> list[Effect]:
+        """Count the computing of model replicas in the node's load and power. It blocks no slot."""
+        self.supply.set_replica_load(min(slots, self.policy.slots), now)
+        self._replica_slots = round(slots, 1)
+        self._load_of = STALE_LOAD
+        self.schedule.speed = self.supply.reported(now)[0]
+        return self._start(now)
+
+    def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
+        """Publish the node's current load if a beacon is due. Call this after every event."""
+        load = self.current_load(now)
+        is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
+        return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
+
+    def _predict(self, now: Instant) -> PowerForecast | None:
+        """Return the forecast that may stand for this idle node's next beacons, or None."""
+        end = self._forecast_end(now)
+        return None if end is None else self.supply.forecast(now, end)
+
+    def current_load(self, now: Instant) -> Beacon:
+        """Return the node's load. The queue wait is recomputed only if the queue or speed
+        changed.
+        """
+        if self.admission.is_draining:
+            return NO_WORK
+        speed, power = self.supply.reported(now)
+        slots = self.policy.slots
+        if self._replica_slots:  # Shards share the processors with the replicas.
+            speed = max(SPEED_MIN, round(speed * slots / (slots + self._replica_slots), 2))
+        elif not (self.held or self.schedule.stopping):
+            return replace(self._idle, speed=speed, power=power) if power else self._idle
+        schedule = self.schedule
+        if (schedule.changes, speed) != self._load_of:
+            self._load_of = (schedule.changes, speed)
+            schedule.speed = speed
+            self._load = Beacon(
+                slots=slots,
+                running=min(slots, schedule.running + round(self._replica_slots)),
+                queued=schedule.waiting,
+                wait_ns=schedule.wait_ns(now),
+                speed=speed,
+                kinds=self._idle.kinds,
+                priorities=_priorities_of(schedule.view()[1].values()),
+                preemptible=self._preemption.lowest_priority(),
+            )
+        return replace(self._load, power=power) if power else self._load
+
+    # --- starting and preempting shards ---------------------------------------------------------
+
+    def _start(self, now: Instant) -> list[Effect]:
+        """Queue the shards whose inputs have arrived, and start as many as slots and
+        power allow.
+        """
+        for lease, shard in list(self._fetching.items()):
+            if shard.state is RunState.FETCHING and not shard.missing and not shard.awaits_input:
+                del self._fetching[lease]
+                shard.state = RunState.QUEUED
+                self.schedule.ready(lease, now)
+        effects = self._make_way(now)
+        unpowered: list[Lease] = []
+        for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
+            effects += self._run(self.held[lease], now)
+        returned = self._give_back_late(unpowered, now) or self._preempt(now)
+        return [*effects, *returned, *self._start(now)] if returned else effects
+
+    def _run(self, shard: HeldShard, now: Instant) -> list[Effect]:
+        """Hand a shard that has got its slots to a worker, with a warning if it is too large."""
+        shard.state = RunState.RUNNING
+        shard.since = now
+        self._runs[shard.run] = shard
+        self._watch_run(shard, now)
+        size = declared_size(shard.offer)
+        if not self.policy.is_exceeded_by(size):
+            return [shard.run_order()]
+        text = (
+            f"[warning: the shard declares {size.memory_mb} MB of memory, but its node has "
+            f"{self.policy.memory_mb} MB, so it runs alone there; lower limits.memory_mb]\n"
+        )
+        warning = self._reports.progress(shard, LogOutput(*shard.lease, text), now)
+        return [shard.run_order(), *warning]
+
+    def _give_back_late(self, leases: list[Lease], now: Instant) -> list[Effect]:
+        """Decline the queued shards for which earlier runs have left no power in time."""
+        starts: dict[tuple[Duration, int], Instant | None] = {}
+        effects: list[Effect] = []
+        for lease in leases:
+            offer = self.held[lease].offer
+            expected_ns = expected_run_ns(offer)
+            slots = offer.limits.slots
+            if (expected_ns, slots) not in starts:
+                starts[expected_ns, slots] = self.supply.earliest(expected_ns, now, slots)
+            begins = starts[expected_ns, slots]
+            if begins is not None and _is_powered_too_late(offer, begins, now):
+                effects += self._hand_back(lease, self.supply.shortage, now, begins)
+        return effects
+
+    def _affords(self, lease: Lease, now: Instant, unpowered: list[Lease]) -> bool:
+        """Reserve power and cooling for a shard that is to start now, or add it to `unpowered`."""
+        shard = self.held[lease]
+        if shard.run in self._runs or shard.run in self.schedule.stopping:
+            return False  # Workers could not tell the two runs apart.
+        offer = shard.offer
+        speed = self.supply.begin(shard.run, expected_run_ns(offer), now, offer.limits.slots)
+        shard.speed = speed or shard.speed
+        if speed is None:
+            unpowered.append(lease)
+        return speed is not None
+
+    def _preempt(self, now: Instant) -> list[Effect]:
+        """Hand back the running shards whose room ready shards of a higher priority need."""
+        victims = self._preemption.victims(now)
+        return [effect for lease in victims for effect in self._hand_back(lease, PREEMPTED, now)]
+
+    def _watch_run(self, shard: HeldShard, now: Instant) -> None:
+        """Have a run reported when it is overdue, if its coordinator can use such a report."""
+        if self._is_v5(shard.scheduler) and not is_piped(shard.offer):
+            slots = self.policy.slots
+            speed = shard.speed * slots / (slots + self._replica_slots)
+            self._overdue.watch(shard, round(expected_run_ns(shard.offer) / speed), now)
+
+    # --- the end of a shard ---------------------------------------------------------------------
+
+    def _finish(self, shard: HeldShard, event: ShardFinished, now: Instant) -> list[Effect]:
+        """Record the end of a shard, and report it now or later with the rest of its batch."""
+        if shard.state is RunState.RUNNING:
+            del self._runs[shard.run]
+        shard.state = RunState.DONE
+        shard.since = now
+        self.schedule.end(shard.lease)
+        self._overdue.cancel(shard.lease)
+        usage = self.supply.end(shard.run, now)
+        has_more = any(job == shard.offer.job for job, _, _ in self.schedule.view()[1])
+        return self._reports.finish(shard, event, usage, now, has_more=has_more)
+
+    def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
+        """Stop and discard a shard, and decline it so that its coordinator counts no failure."""
+        decline = Decline(*lease, code, until)
+        scheduler = self.held[lease].scheduler
+        return [*self._drop(lease, now), self._messenger.send(scheduler, decline, now)]
+
+    def _cancel_timers(self, lease: Lease) -> None:
+        self._job_deadlines.set(lease, None)
+        self._overdue.cancel(lease)
+
+    def _drop(self, lease: Lease, now: Instant) -> list[Effect]:
+        shard = self.held.pop(lease)
+        self._fetching.pop(lease, None)
+        self._reports.discard(shard)
+        self._cancel_timers(lease)
+        is_running = shard.state is RunState.RUNNING
+        if is_running and has_grace_period(shard.offer.kind, shard.offer.options):
+            self.schedule.stop(lease, shard.run, now)
+        else:
+            self.schedule.end(lease)
+        cids = [cid for cid, _ in shard.blobs if cid not in shard.failed]
+        cids += [checkpoint.state for checkpoint in shard.saved]
+        effects: list[Effect] = [BlobUnwanted(cid) for cid in cids]
+        if is_running:
+            del self._runs[shard.run]
+            self.supply.end(shard.run, now)
+            effects.append(StopShard(shard.run))
+        if shard.finished is not None:
+            made = (shard.finished.output, *(shard.finished.out_files or ()))
+            effects += [BlobUnwanted(cid) for cid in made if cid]
+        return effects
+
+    def _renew(self, now: Instant) -> list[Effect]:
+        """Renew all leases, and retransmit the reports of shards whose release is overdue."""
+        reports = self._reports.flush(now)
+        messages = self.renewals.take(self.held, now - RELEASED_TRIPS * self._health.slack_ns, now)
+        return reports + [self._messenger.send(node, message, now) for node, message in messages]
+
+
+def _is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
+    """Return whether a shard that must wait for power until `begins` would miss its deadline."""
+    return begins > max(now, offer.ends_at - expected_run_ns(offer))
+
+
+def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
+    """Return the number of waiting tasks at each priority, or None if all have the default."""
+    counts = Counter(map(attrgetter("priority"), waiting))
+    return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))
+
+
+def _with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:
+    """Return an offer without the wheels for other platforms, so that they are not fetched."""
+    options = offer.options
+    if options is None or len(options.environments) < 2:
+        return offer
+    best = best_platform(options.environments, platform_in(features()))
+    if best is None:
+        return offer
+    return replace(offer, options=replace(options, environments={best: options.environments[best]}))

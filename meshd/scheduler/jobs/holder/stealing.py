@@ -1,0 +1,242 @@
+"""Work stealing, in which an idle node asks a node with a long queue for one of its shards.
+
+The busy node (the victim) only proposes the move. The shard's coordinator makes the decision,
+because only the coordinator grants leases.
+
+A node asks at once when it finishes a shard. It also asks whenever it has a free slot and knows of
+a queue, however that came about: it joined, restarted, ended a drain or an outage, regained power,
+or received the beacon late. Those requests back off exponentially. A mesh without queues sends no
+request and sets no timer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from meshd.base.waits import REAL_TIME, Backoff, Pace
+from meshd.core import Effect
+from meshd.routing.outages import Outages
+from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.jobs.holder.held_shard import declared_size, expected_run_ns
+from meshd.scheduler.jobs.holder.shard_runner import Lease, ShardRunner
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.slot_plan import Size, total_size
+from protocols.job import Offer, Steal, Yield
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
+
+VICTIMS_MAX = 40
+"""Number of nearest nodes whose queues an idle node compares when it looks for work to steal."""
+
+WAIT_MIN_NS = 250 * MILLISECOND
+"""Minimum queue wait, on top of the round-trip time, that makes a node worth stealing from.
+
+A shorter queue would have drained by the time that the stolen shard arrived.
+"""
+
+SEARCH_GAP_NS = SECOND
+"""Time for which a slot stays free before its node searches for a queue, and between searches.
+
+It leaves time for an offer that is already on its way.
+"""
+
+STEAL_BACKOFF = Backoff(SEARCH_GAP_NS, 16 * SECOND)
+"""Delay between requests to a node that gives up no shard."""
+
+REQUESTS_MAX = 16
+"""Maximum number of shards that a node with many free slots requests in one search."""
+
+REPROPOSE_NS = 4 * SECOND
+"""Time after which a victim may propose a shard again that its coordinator has not moved."""
+
+
+class _Pause(NamedTuple):
+    """The time at which a node's queue is next considered, and how often it has been retried."""
+
+    until: Instant
+    retries: int
+
+
+class WorkStealing:
+    """Implements both sides of work stealing: asking for a shard, and offering to give one up."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        loads: LoadTable,
+        runner: ShardRunner,
+        pace: Pace = REAL_TIME,
+        outages: Outages | None = None,
+    ) -> None:
+        self._me = me
+        self._loads = loads
+        self._runner = runner
+        self._pace = pace
+        self._outages = outages or Outages(me)
+        self._messenger = JobMessenger(me, "t", pace)
+        self._free = 0
+        """Number of free slots at the last review, or 0 if no queue was known then."""
+        self._queues_begun = 0
+        """The value of `LoadTable.queues_begun` at the last review."""
+        self._backoffs: dict[NodeId, _Pause] = {}
+        self._search_at: Instant | None = None
+
+    def next_deadline(self) -> Instant | None:
+        return self._search_at
+
+    # --- the idle node --------------------------------------------------------------------------
+
+    def maybe_steal(self, now: Instant) -> list[Effect]:
+        """Ask the best victim for a shard if this node has a free slot and nothing queued."""
+        if self._runner.schedule.waiting or not self._free_slots(now):
+            return []
+        victim = choose_victim(self._nearest_queues(now))
+        return [] if victim is None else self._requests(victim, 1, now)
+
+    def review(self, now: Instant) -> list[Effect]:
+        """Schedule or run a search for work if a slot is free and another node has a queue.
+
+        Call this after every event. The backoff starts anew when the number of free slots changes.
+        """
+        free = self._free_slots(now) if self._loads.queues else 0
+        has_changed = free != self._free
+        has_new_queue = self._loads.queues_begun != self._queues_begun
+        self._free = free
+        self._queues_begun = self._loads.queues_begun
+        if has_changed:
+            self._backoffs.clear()
+        if not free:
+            self._search_at = None
+        elif self._search_at is not None and self._search_at <= now:
+            return self._search(now)
+        elif has_changed or has_new_queue:
+            soon = now + self._pace.stretch(SEARCH_GAP_NS)
+            self._search_at = min(soon, self._search_at or soon)
+        return []
+
+    def _free_slots(self, now: Instant) -> int:
+        """Return the number of slots in which another node's shard could start at once."""
+        runner = self._runner
+        if runner.schedule.room.slots <= runner.schedule.waiting or not runner.policy.remote:
+            return 0
+        load = runner.current_load(now)
+        lacks_power = load.power is not None and load.power.begins_at > now
+        is_out = self._outages.obstacle(self._me, now, 0) is not None
+        return 0 if not load.slots or lacks_power or is_out else max(0, self._room().slots)
+
+    def _room(self) -> Size:
+        """Return the slots and the memory that remain once all waiting shards have started."""
+        schedule = self._runner.schedule
+        return schedule.room.minus(total_size(task.size for task in schedule.view()[1].values()))
+
+    def _search(self, now: Instant) -> list[Effect]:
+        """Ask the best victim that is not backed off, and schedule the next search.
+
+        The victim is backed off, and so is every queue that is not worth a request, because a
+        route to it may appear later. The other queues get their turn in the next searches.
+        """
+        self._loads.expire_queues(now)
+        queues = self._loads.queues
+        backoffs = self._backoffs = {n: b for n, b in self._backoffs.items() if n in queues}
+        due = {node for node in queues if node not in backoffs or backoffs[node].until <= now}
+        nearest = self._nearest_queues(now) if due else []
+        worthwhile = [queue for queue in nearest if queue[0] in due and choose_victim([queue])]
+        victim = choose_victim(worthwhile)
+        requests: list[Effect] = []
+        if victim is not None:
+            count = 1 if victim in backoffs else min(self._free, queues[victim][0], REQUESTS_MAX)
+            requests = self._requests(victim, count, now)
+            self._back_off(victim, now + 4 * self._loads.trip_ns(victim, now))
+        for node in sorted(due.difference(queue[0] for queue in worthwhile)):
+            self._back_off(node, now)
+        times = [backoffs[node].until if node in backoffs else now for node in queues]
+        soon = now + self._pace.stretch(SEARCH_GAP_NS)
+        self._search_at = max(min(times), soon) if times else None
+        return requests
+
+    def _back_off(self, node: NodeId, start: Instant) -> None:
+        before = self._backoffs.get(node)
+        retries = before.retries + 1 if before else 0
+        delay_ns = self._pace.stretch(STEAL_BACKOFF.delay_ns(retries))
+        self._backoffs[node] = _Pause(start + delay_ns, retries)
+
+    def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
+        """Return the (node, queue wait, one-way delay) of the nearest nodes in contact."""
+        workers = [
+            (candidate.node, candidate.wait_ns, candidate.to_ns)
+            for kind in self._runner.policy.kinds
+            for candidate in self._loads.candidates_in_contact(kind, now, VICTIMS_MAX)
+            if candidate.node != self._me
+        ]
+        queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
+        return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
+
+    def _requests(self, victim: NodeId, count: int, now: Instant) -> list[Effect]:
+        """Ask for up to `count` shards that this node has room and power for.
+
+        The nth request is for a shard of which n would fit, so equal shards never exceed the room.
+        """
+        runner = self._runner
+        room = self._room()
+        work_ns = runner.supply.affordable_ns(now)
+        requests: list[Effect] = []
+        for parts in range(1, count + 1):
+            steal = Steal(
+                runner.policy.kinds,
+                runner.schedule.speed,
+                slots=room.slots // parts if room.slots // parts > 1 else None,
+                memory_mb=max(0, room.memory_mb) // parts if runner.policy.memory_mb else None,
+                work_ns=None if work_ns is None else work_ns // parts,
+            )
+            requests.append(self._messenger.send(victim, steal, now))
+        return requests
+
+    # --- the busy node --------------------------------------------------------------------------
+
+    def on_steal(self, thief: NodeId, steal: Steal, now: Instant) -> list[Effect]:
+        """Ask a coordinator to move the queued shard that would gain most on `thief`, if any.
+
+        A shard is proposed again only if no other is left. Its coordinator may have ignored the
+        first proposal because it had not yet heard of a node that had just joined.
+        """
+        away_ns = 4 * self._loads.trip_ns(thief, now)
+        held = self._runner.held
+        schedule = self._runner.schedule
+
+        def is_runnable(lease: Lease) -> bool:
+            return _can_run(steal, held[lease].offer)
+
+        lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        if lease is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
+            lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        if lease is None:
+            return []
+        return [self._messenger.send(held[lease].scheduler, Yield(*lease, thief), now)]
+
+
+def _can_run(steal: Steal, offer: Offer) -> bool:
+    """Return whether the node that sent a request has the kind, room and power for a shard."""
+    size = declared_size(offer)
+    has_memory = steal.memory_mb is None or size.memory_mb <= steal.memory_mb
+    has_power = steal.work_ns is None or size.slots * expected_run_ns(offer) <= steal.work_ns
+    has_slots = size.slots <= (steal.slots or 1)
+    return offer.kind in steal.kinds and has_slots and has_memory and has_power
+
+
+def choose_victim(queues: Iterable[tuple[NodeId, Duration, Duration]]) -> NodeId | None:
+    """Return the node whose queue wait most exceeds its round-trip time.
+
+    Args:
+        queues: The (node, queue wait from its beacon, one-way delay) of each candidate.
+
+    Returns:
+        The node, or None if no candidate's gain is more than `WAIT_MIN_NS`.
+    """
+    best = None
+    gain_ns = WAIT_MIN_NS
+    for node, wait_ns, to_ns in queues:
+        if wait_ns - 2 * to_ns > gain_ns:
+            best = node
+            gain_ns = wait_ns - 2 * to_ns
+    return best

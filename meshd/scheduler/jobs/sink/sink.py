@@ -1,0 +1,395 @@
+"""The sink, which fetches the results destined for this node from their holders and stores them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+
+import msgspec
+
+from meshd.base.waits import REAL_TIME, Pace
+from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
+from meshd.network.blobs.repairs import Repairs
+from meshd.routing.steady_clock import SteadyClock
+from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, first_id
+from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, is_turn, stem_of
+from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.states import RESULT_ROW, JobView, Phase, ResultRow, result_rows
+from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.appended import shortened
+from protocols.bounds import DEADLINE_S_MAX
+from protocols.children import CHILD_MARK
+from protocols.job import (
+    RESULTS_LOST,
+    URGENT_PRIORITY,
+    ResultReady,
+    ResultStored,
+    ResultUnavailable,
+)
+from protocols.jobspec import DEFAULT_PRIORITY
+from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
+
+RESULTS_MAX = 1_000_000
+"""Maximum number of results that a sink stores or is fetching.
+
+At the limit, the results of the oldest jobs that have ended are evicted. If there are none, further
+results are refused as "sink-full".
+"""
+
+EVICTED_SHARE = 0.01
+"""Share of `RESULTS_MAX` that one eviction frees, so that the search for old jobs is rare."""
+
+ABANDONED_NS = DEADLINE_S_MAX * SECOND + 24 * HOUR
+"""Time after its latest result at which any job has ended, since no deadline is further off."""
+
+
+class Sink:
+    """Collects job results on their destination node.
+
+    A result is acknowledged only once it is complete, matches its hash and is on disk. The first
+    result stored for a shard is final, so a repeated announcement is idempotent.
+
+    Args:
+        has_ended: Returns whether the latest attempt at a job has ended, or None if this node does
+            not know the job.
+
+    Attributes:
+        on_change: Is called with a job that has got a result, or is losing its last one.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        take_byte_hops: Callable[[Cid], int],
+        pace: Pace = REAL_TIME,
+        has_ended: Callable[[JobId], bool | None] = lambda job: None,
+        steady: SteadyClock | None = None,
+        repairs: Repairs | None = None,
+        ownership: Ownership | None = None,
+    ) -> None:
+        self._me = me
+        self._ownership = ownership or Ownership(me)
+        self.on_change: Callable[[JobId], None] = lambda job: None
+        self._steady = steady or SteadyClock()
+        self._repairs = repairs
+        self._damaged: dict[tuple[JobId, int], None] = {}
+        """The results of which a blob has been damaged. It may have been repaired since."""
+        self._has_ended = has_ended
+        self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
+        """The expected results that lack each blob, which is their output or their other files."""
+        self._take_byte_hops = take_byte_hops
+        self._messenger = JobMessenger(me, "s", pace)
+        self.rows: dict[tuple[JobId, int], ResultRow] = {}
+        self.by_job: dict[JobId, dict[int, ResultRow]] = {}
+        self._by_stem: dict[str, set[JobId]] = {}
+        """The jobs in `by_job` that have an identity, by the part of it before the mark."""
+        self.expected: dict[tuple[JobId, int], tuple[NodeId, ResultReady]] = {}
+        """The results being fetched, by (job, shard), each with its coordinator and
+        announcement.
+        """
+
+    def view(self) -> dict[JobId, dict[int, ResultRow]]:
+        """Return all stored results, by job and then by shard."""
+        jobs: dict[JobId, dict[int, ResultRow]] = {}
+        for (job, shard), row in sorted(self.rows.items()):
+            jobs.setdefault(job, {})[shard] = row
+        return jobs
+
+    def results_of(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of all attempts at a job by shard. A later attempt's result wins."""
+        attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
+        return {shard: row for rows in attempts for shard, row in rows.items()}
+
+    def withdrawn_shards(self, view: JobView) -> set[int]:
+        """Return the shards whose stored listings name files that are withdrawn.
+
+        That happens if an attempt ends after a listing has arrived, but before that is committed.
+        """
+        if not view.row.spec.publish:
+            return set()
+        pending = () if view.row.status in RETRYABLE else self.by_job.get(view.job, ())
+        undelivered = (i for i in view.result_shards if view.rows[i].phase is not Phase.DELIVERED)
+        return set(undelivered).intersection(self.results_of(first_id(view))).difference(pending)
+
+    def rows_of(self, job: JobId, homes: Container[NodeId] | None = None) -> list[ResultRow]:
+        """Return the stored results of all attempts at a job, from these homes or else from any."""
+        rows = (row for name in attempt_ids(job) for row in self.by_job.get(name, {}).values())
+        return [row for row in rows if homes is None or row.scheduler in homes]
+
+    def is_damaged(self, row: ResultRow) -> bool:
+        """Return whether a blob of a result is damaged, and no fetch is replacing it."""
+        return self._repairs is not None and any(map(self._repairs.is_beyond_repair, row.cids))
+
+    def damaged_shards(self, job: JobId) -> list[int]:
+        """Return the shards of a job whose results are damaged beyond repair, in order."""
+        rows = self.results_of(job) if self._damaged else {}
+        return sorted(shard for shard, row in rows.items() if self.is_damaged(row))
+
+    def is_managed(self, job: JobId) -> bool:
+        """Return whether a service, standing job or parent job takes and deletes the results."""
+        row = next(iter(self.by_job.get(job, {}).values()), None)
+        return (row is not None and is_turn(job, row.name)) or CHILD_MARK in job or is_task(job)
+
+    def has_ended(self, job: JobId, now: Instant) -> bool:
+        """Return whether a job with results here is known to have ended, or must have by now."""
+        has_ended = self._has_ended(job)
+        if has_ended is not None:
+            return has_ended
+        rows = self.results_of(job).values()
+        stored_at = max((row.stored_at or 0 for row in rows), default=0)
+        is_whole = all(len(rows) >= row.shards for row in rows)
+        return is_whole or 0 < stored_at <= self._steady.read(now) - ABANDONED_NS
+
+    def origins(self, job: JobId) -> dict[JobId, NodeId]:
+        """Return the origin of each job with the id `job` that has results here, by identity."""
+        names = (job, *identities_among(job, self._by_stem.get(stem_of(job), ())))
+        rows = {name: next(iter(self._first_results(name).values()), None) for name in names}
+        return {name: row.scheduler for name, row in rows.items() if row is not None}
+
+    def _first_results(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of the first attempt at a job that has any."""
+        return next((self.by_job[name] for name in attempt_ids(job) if name in self.by_job), {})
+
+    def result(self, job: JobId, shard: int) -> Cid | None:
+        """Return the CID of a shard's stored result, or None if this sink does not have it."""
+        row = self.rows.get((job, shard))
+        return row.output if row else None
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], me: NodeId) -> list[Effect]:
+        """Reload the stored results after a restart, and pin their blobs again."""
+        effects: list[Effect] = []
+        for key, value in rows:
+            if key.startswith(RESULT_ROW):
+                job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
+                row = result_rows.decode(value)
+                self._add(JobId(job), int(shard), row)
+                for cid in row.cids:
+                    if self._repairs is None or cid in self._repairs.pins:
+                        effects.append(BlobWanted(cid, me, FETCH_NS))
+                    else:
+                        self._repairs.pins.add_lost(cid)
+                        self._damaged[JobId(job), int(shard)] = None
+        return effects
+
+    def damaged_results(self) -> dict[JobId, dict[int, ResultRow]]:
+        """Return the results that are damaged beyond repair, by job and then by shard."""
+        jobs: dict[JobId, dict[int, ResultRow]] = {}
+        for job, shard in self._damaged:
+            if self.is_damaged(row := self.rows[job, shard]):
+                jobs.setdefault(job, {})[shard] = row
+        return jobs
+
+    def date_results(self, now: Instant) -> list[Effect]:
+        """Give the present time to one result of each job whose results have none."""
+        effects: list[Effect] = []
+        for job, rows in self.by_job.items():
+            if all(row.stored_at is None for row in rows.values()):
+                shard, row = next(iter(rows.items()))
+                dated = msgspec.structs.replace(row, stored_at=self._steady.read(now))
+                effects.append(self._keep(job, shard, dated))
+        return effects
+
+    def on_blob_damaged(self, cid: Cid) -> list[tuple[JobId, int]]:
+        """Return the results to which a damaged blob belongs."""
+        keys = [key for key, row in self.rows.items() if cid in row.cids]
+        self._damaged |= dict.fromkeys(keys)
+        return keys
+
+    def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        """Fetch a result that a coordinator has announced, or acknowledge it if already stored."""
+        key = (ready.job, ready.result)
+        home = ready.home or scheduler
+        row = self.rows.get(key)
+        if ready.confirmed and self._count_results(ready.job) < ready.confirmed:
+            return [self._unavailable(scheduler, ready, RESULTS_LOST, now)]
+        if row is not None and row.scheduler == home and self.is_damaged(row):
+            return [*self._delete(key), *self.on_ready(scheduler, ready, now)]
+        if row is not None and row.scheduler == home:
+            # A rerun may have produced different bytes, but the first result stored is final.
+            return [self._stored(scheduler, ready, row, now)]
+        if row is not None:
+            return [self._unavailable(scheduler, ready, "already-settled", now)]
+        if len(self.rows) + len(self.expected) >= RESULTS_MAX:
+            evicted = self._evict(ready.job, now, is_foreign=self._is_foreign(scheduler, ready))
+            if not evicted:
+                return [self._unavailable(scheduler, ready, "sink-full", now)]
+            return [*evicted, *self.on_ready(scheduler, ready, now)]
+        before = self.expected.get(key)
+        if before is not None and _is_older(ready, before[1]):
+            return []
+        if before is not None:
+            self._stop_expecting(key)
+        self.expected[key] = (scheduler, ready)
+        for cid in _cids(ready):
+            self._lacking.setdefault(cid, {})[key] = None
+        priority = DEFAULT_PRIORITY if ready.priority is None else ready.priority
+        wanted: list[Effect] = [
+            BlobWanted(cid, ready.holder, FETCH_NS, priority) for cid in _cids(ready)
+        ]
+        # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
+        return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
+
+    def _is_foreign(self, scheduler: NodeId, ready: ResultReady) -> bool:
+        """Return whether a result is another operator's. Its leader stands for an unknown home."""
+        leaders = self._ownership.owner(scheduler)
+        return self._ownership.is_stranger(self._me, ready.home or scheduler, leaders)
+
+    def _count_results(self, job: JobId) -> int:
+        """Return the number of sound results of an attempt at a job, and of the other attempts."""
+        first, is_retry, _ = job.partition("~")
+        names = [*attempt_ids(JobId(first))] if is_retry and CHILD_MARK not in job else [job]
+        damaged = sum(key[0] in names and self.is_damaged(self.rows[key]) for key in self._damaged)
+        return sum(len(self.by_job.get(name, ())) for name in names) - damaged
+
+    def forget(self, job: JobId) -> list[Effect]:
+        """Delete all results of a job, and cancel the fetches of those that have not arrived."""
+        keys = [(job, shard) for shard in self.by_job.get(job, ())]
+        effects = [effect for key in keys for effect in self._delete(key)]
+        for key in [key for key in self.expected if key[0] == job]:
+            effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
+        return effects
+
+    def forget_attempts(self, job: JobId, homes: Container[NodeId] | None = None) -> list[Effect]:
+        """Do as `forget` does for all attempts at a job.
+
+        Args:
+            homes: The nodes whose jobs are meant, or None for all. Jobs that different nodes have
+                accepted can share an id that has no tag.
+        """
+        names = dict.fromkeys(attempt_ids(job))
+        keys = [
+            (name, shard)
+            for name in names
+            for shard, row in self.by_job.get(name, {}).items()
+            if homes is None or row.scheduler in homes
+        ]
+        effects = [effect for key in keys for effect in self._delete(key)]
+        for key in [key for key in self.expected if key[0] in names]:
+            scheduler, ready = self.expected[key]
+            if homes is None or (ready.home or scheduler) in homes:
+                effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
+        return effects
+
+    def forget_damaged(self, job: JobId) -> list[Effect]:
+        """Delete the damaged results of all attempts at a job, since they are being made again."""
+        names = set(attempt_ids(job))
+        keys = [key for key in self._damaged if key[0] in names and self.is_damaged(self.rows[key])]
+        return [effect for key in keys for effect in self._delete(key)]
+
+    def _delete(self, key: tuple[JobId, int]) -> list[Effect]:
+        job, shard = key
+        if len(self.by_job[job]) == 1:
+            self.on_change(job)
+            del self.by_job[job]
+            stem, mark, _ = job.partition(IDENTITY_MARK)
+            if mark:
+                self._by_stem[stem].remove(job)
+                if not self._by_stem[stem]:
+                    del self._by_stem[stem]
+        else:
+            del self.by_job[job][shard]
+        self._damaged.pop(key, None)
+        unwanted = map(BlobUnwanted, self.rows.pop(key).cids)
+        return [Persist(f"{RESULT_ROW}{job}/{shard}", None), *unwanted]
+
+    def _stop_expecting(self, key: tuple[JobId, int]) -> tuple[NodeId, ResultReady]:
+        """Remove an expected result, and return its coordinator and announcement."""
+        scheduler, ready = self.expected.pop(key)
+        for cid in _cids(ready):
+            self._lacking.get(cid, {}).pop(key, None)
+            if not self._lacking.get(cid):
+                self._lacking.pop(cid, None)
+        return scheduler, ready
+
+    def _evict(self, arriving: JobId, now: Instant, *, is_foreign: bool) -> list[Effect]:
+        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`.
+
+        Other operators' results go first, and only they make room for one that `is_foreign`.
+        """
+        own = {job for (job, _), row in self.rows.items() if not row.is_foreign}
+        stored_at = {
+            job: max(row.stored_at or 0 for row in rows.values())
+            for job, rows in self.by_job.items()
+            if not (is_foreign and job in own)
+        }
+        effects: list[Effect] = []
+        jobs = 0
+        before = len(self.rows)
+        for job in sorted(stored_at, key=lambda job: (job in own, stored_at[job], job)):
+            if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
+                break
+            is_needed = job.partition("~")[0] == arriving.partition("~")[0]
+            if not is_needed and not self.is_managed(job) and self.has_ended(job, now):
+                effects += self.forget(job)
+                jobs += 1
+        note = Note("results-evicted", {"jobs": jobs, "results": before - len(self.rows)})
+        return [*effects, note] if effects else []
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Persist and acknowledge every announced result that the newly stored blob completes."""
+        effects: list[Effect] = []
+        for key in self._lacking.pop(cid, ()):
+            if any(key in self._lacking.get(other, ()) for other in _cids(self.expected[key][1])):
+                continue
+            scheduler, ready = self._stop_expecting(key)
+            home = ready.home or scheduler
+            hops = sum(map(self._take_byte_hops, _cids(ready)))
+            row = ResultRow(
+                ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
+            )
+            if ready.priority == URGENT_PRIORITY:
+                row = msgspec.structs.replace(row, urgent=True)
+            if ready.is_listing:
+                row = msgspec.structs.replace(row, maker=ready.holder)
+            if self._is_foreign(scheduler, ready):
+                row = msgspec.structs.replace(row, is_foreign=True)
+            row = msgspec.structs.replace(row, stored_at=self._steady.read(now), user=ready.user)
+            effects.append(self._keep(*key, row))
+            self.on_change(ready.job)
+            effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))
+            effects.append(self._stored(scheduler, ready, row, now))
+        return effects
+
+    def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
+        """Report every announced result that lacks this blob as unavailable."""
+        effects: list[Effect] = []
+        for key in self._lacking.pop(cid, ()):
+            scheduler, ready = self._stop_expecting(key)
+            effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
+            effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
+            effects.append(self._unavailable(scheduler, ready, code, now))
+        return effects
+
+    def _keep(self, job: JobId, shard: int, row: ResultRow) -> Persist:
+        self._add(job, shard, row)
+        return Persist(f"{RESULT_ROW}{job}/{shard}", msgspec.msgpack.encode(shortened(row)))
+
+    def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
+        self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
+        stem, mark, _ = job.partition(IDENTITY_MARK)
+        if mark:
+            self._by_stem.setdefault(stem, set()).add(job)
+
+    def _stored(
+        self, scheduler: NodeId, ready: ResultReady, row: ResultRow, now: Instant
+    ) -> Effect:
+        stored = ResultStored(
+            ready.job, ready.shard, ready.epoch, row.output, row.byte_hops, row.maker
+        )
+        return self._messenger.send(scheduler, stored, now)
+
+    def _unavailable(
+        self, scheduler: NodeId, ready: ResultReady, code: str, now: Instant
+    ) -> Effect:
+        unavailable = ResultUnavailable(ready.job, ready.shard, ready.epoch, code)
+        return self._messenger.send(scheduler, unavailable, now)
+
+
+def _cids(ready: ResultReady) -> tuple[Cid, ...]:
+    """Return the blobs that make up a result: its output, and the archive of any other files."""
+    return (ready.output, *(ready.out_files or ()))
+
+
+def _is_older(ready: ResultReady, before: ResultReady) -> bool:
+    """Return whether `ready` repeats `before`, or is for an earlier epoch of the same row."""
+    return ready.shard == before.shard and ready.epoch <= before.epoch

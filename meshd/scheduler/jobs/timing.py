@@ -1,0 +1,12 @@
+"""The durations on which the roles of a job must agree."""
+
+from protocols.types import MILLISECOND, SECOND
+
+BATCH_NS = 50 * MILLISECOND
+"""Target run time of a batch per slot, and the longest run time of a shard that is batched.
+
+It is also the longest that a node delays a result in order to report it with others.
+"""
+
+FETCH_NS = 60 * SECOND
+"""Timeout for fetching one of a job's blobs, such as an input, a checkpoint or a result."""
