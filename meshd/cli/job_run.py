@@ -38,9 +38,10 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
+from protocols import abilities
 from protocols.bounds import DEADLINE_S_MAX, SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
-from protocols.features import V4_DEADLINE_S_MAX, V4_WORK_S_MAX, V5
+from protocols.features import V4_DEADLINE_S_MAX, V4_WORK_S_MAX
 from protocols.jobspec import RETRIES, SHM_MB, Limits
 
 Texts = list[str] | None
@@ -397,7 +398,8 @@ def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, 
     if not V4_WORK_S_MAX < seconds <= DEADLINE_S_MAX:
         return keys
     rows = client.get("/v1/nodes") if seconds <= V4_DEADLINE_S_MAX else []
-    old = [r["name"] for r in rows if V5 not in r.get("features", ()) and r["state"] != "left"]
+    unable = (row for row in rows if not abilities.LONG_RUN_TIMES.is_among(row.get("features", ())))
+    old = [row["name"] for row in unable if row["state"] != "left"]
     if old:
         print_warning(f"a shard may run for only 24 hours until you upgrade {some_names(old)}")
         return keys | {"limits": keys["limits"] | {"wall_s": V4_WORK_S_MAX}}

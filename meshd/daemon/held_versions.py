@@ -42,8 +42,8 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import SkyVersion
 from meshd.routing.outages import FOREVER
 from meshd.routing.retirements import retirements_in
+from protocols import abilities
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
-from protocols.features import V5
 from protocols.types import NodeId
 
 OWN_SITE = "sky-site.json"
@@ -213,9 +213,9 @@ def older_members(context: DaemonContext) -> str:
     """Return the names of the members whose release has no versions of the sky, or ""."""
     node = context.node
     names = sorted(
-        context.names.name_of(member.node)
-        for member in node.router.directory.members.values()
-        if V5 not in member.presence.features and node.membership.verdict(member.node) != "left"
+        context.names.name_of(member)
+        for member in node.router.directory.lacking(abilities.SKY_VERSIONS)
+        if node.membership.verdict(member) != "left"
     )
     return ", ".join(names)
 

@@ -12,7 +12,7 @@ from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
 from meshd.routing.node_sites import NodeSites
-from protocols.features import V4
+from protocols.abilities import Ability
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
@@ -99,10 +99,15 @@ class Directory:
         site = self.site(node)
         return node if site is None else self.geometry.names[site]
 
-    def runs_earlier_release(self, node: NodeId) -> bool:
-        """Return whether a node is known to run release 0.3.0 or earlier."""
+    def supports(self, node: NodeId, ability: Ability) -> bool:
+        """Return whether a node has an ability. An unknown node has those that are assumed."""
         member = self.members.get(node)
-        return member is not None and V4 not in member.presence.features
+        return ability.is_assumed if member is None else ability.feature in member.presence.features
+
+    def lacking(self, ability: Ability) -> list[NodeId]:
+        """Return the members that do not have an ability."""
+        members = self.members.items()
+        return [node for node, each in members if ability.feature not in each.presence.features]
 
     def tagged(self, tags: Iterable[int]) -> list[NodeId]:
         """Return the nodes that have these short tags, skipping tags that are not known yet."""

@@ -60,8 +60,8 @@ from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
+from protocols import abilities
 from protocols.bounds import STANDING_MAX
-from protocols.features import V5
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.tag import tag_of
@@ -526,8 +526,7 @@ class Router(ABC):
 
     def takes_notices(self, packet: Packet) -> bool:
         """Return whether a packet's source is known to understand `Backlog` notices."""
-        member = self.directory.members.get(packet.source)
-        return member is not None and V5 in member.presence.features
+        return self.directory.supports(packet.source, abilities.BACKLOG_NOTICES)
 
     @property
     def is_transit(self) -> bool:

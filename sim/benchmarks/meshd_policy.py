@@ -16,6 +16,7 @@ from meshd.core import PayloadOffered
 from meshd.core.roster import Member
 from meshd.orbits.contacts.plan import Contact
 from meshd.routing.blob_holders import BlobHolders
+from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.node_index import NodeIndex
 from meshd.routing.outages import Outages
@@ -76,8 +77,8 @@ class RouterStub:
         self.outages = Outages(names[home])
         self._delays: dict[NodeId, Delays] = {}
 
-    def runs_earlier_release(self, node: NodeId) -> bool:
-        return False
+    supports = Directory.supports
+    lacking = Directory.lacking
 
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
         if node not in self._delays:

@@ -40,8 +40,8 @@ from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import model_worker_with
 from meshd.base.waits import Backoff
 from meshd.daemon.applications.streams import real_now
+from protocols import abilities
 from protocols.errors import InputError, MeshError
-from protocols.features import JOBS_3
 from protocols.serve import MODEL_STAGES_MAX, CacheMiss, DropCache, Rejected, SampledToken, Step
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, NodeId
 
@@ -523,9 +523,9 @@ class _Answer:
     def _old_nodes(self) -> set[NodeId]:
         """Return the nodes of the model's replicas that are not known to run 0.3.0 or later."""
         assert self._client.directory is not None
-        members = self._client.context.node.router.directory.members
+        supports = self._client.context.node.router.directory.supports
         nodes = set[NodeId]().union(*replica_nodes(self._client.directory))
-        return {n for n in nodes if n not in members or JOBS_3 not in members[n].presence.features}
+        return {node for node in nodes if not supports(node, abilities.NEWER_MODELS)}
 
     def _unsuitable_nodes(self) -> set[NodeId]:
         """Return the nodes whose release would ignore a part of the request.

@@ -31,10 +31,10 @@ from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
 from meshd.scheduler.placement.succession import Place
+from protocols import abilities
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
-from protocols.features import JOBS_3
 from protocols.serve import ControlState, ControlTerm
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -176,8 +176,7 @@ class ControllerGroups:
 
     def can_take_tombstones(self, node: NodeId) -> bool:
         """Return whether a node is known to understand `ControlState`."""
-        member = self._context.node.router.directory.members.get(node)
-        return member is not None and JOBS_3 in member.presence.features
+        return self._context.node.router.directory.supports(node, abilities.MODEL_CONTROL)
 
     def _is_origin_revoked(self, group: ControllerGroup) -> bool:
         """Return whether a model's origin is revoked, and keep track of its certificate.
@@ -313,7 +312,7 @@ class _MeshView:
     def can_stand_by(self, node: NodeId) -> bool:
         if not (self.coverage_reader.is_able(node) and self._rules.may_control(node)):
             return False
-        return JOBS_3 in self.context.node.router.directory.members[node].presence.features
+        return self.context.node.router.directory.supports(node, abilities.MODEL_CONTROL)
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.

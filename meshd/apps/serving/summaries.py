@@ -12,8 +12,8 @@ from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import PublishedModel
 from meshd.apps.serving.schema import ControllerReport, ServedModel
 from meshd.daemon.context import DaemonContext
+from protocols import abilities
 from protocols.bounds import TEXT_MAX
-from protocols.features import V5
 from protocols.serve import ASSIGNMENTS_MAX, Directory, Locate, ModelSummary, Usage
 from protocols.types import NodeId
 
@@ -48,8 +48,9 @@ class Summaries:
 
         A controller of release 0.4.0 or earlier has no summaries, and is not asked.
         """
-        member = self._context.node.router.directory.members.get(model.controller)
-        if member is None or V5 not in member.presence.features:
+        if not self._context.node.router.directory.supports(
+            model.controller, abilities.MODEL_SUMMARIES
+        ):
             return None
         sender, receiver = trio.open_memory_channel[ModelSummary](1)
         self._waiting[sender] = model

@@ -20,10 +20,11 @@ from meshd.network.forwarding.batching import SMALL_BYTES
 from meshd.network.forwarding.lanes import Lane
 from meshd.network.streams.admission import Admission, may_reopen
 from meshd.network.streams.connection import Connection
+from protocols import abilities
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError
-from protocols.features import STREAM_PORT, STREAMS
+from protocols.features import STREAM_PORT
 from protocols.forward import PacketIds
 from protocols.priority import Priority
 from protocols.stream import (
@@ -336,9 +337,9 @@ class MeshStreams:
 
     def check_node(self, node: NodeId) -> None:
         """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
-        member = self._context.node.router.directory.members.get(node)
-        if member is not None and STREAMS not in member.presence.features:
-            message = f"{member.presence.name} runs a release without streams; upgrade it"
+        directory = self._context.node.router.directory
+        if not directory.supports(node, abilities.BYTE_STREAMS):
+            message = f"{directory.name_of(node)} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
 
     def has_room(self, node: NodeId) -> bool:

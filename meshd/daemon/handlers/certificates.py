@@ -13,9 +13,9 @@ from meshd.daemon.api.schema.certificates import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.orbits.sky.timescale import format_time
+from protocols import abilities
 from protocols.certificate import SignedCertificate
 from protocols.errors import MALFORMED, InputError
-from protocols.features import V5
 from protocols.types import NodeId
 
 
@@ -69,7 +69,6 @@ class CertificatesApi:
             name = held.row.name if name == node else name
             if state == "renewed":  # The node's answer can overtake its presence.
                 ends_at = max(ends_at or 0, held.certificate.not_after)
-        member = self._context.node.router.directory.members.get(node)
         return NodeCertificate(
             node=node,
             name=certificate.site or name if name == node else name,
@@ -77,6 +76,8 @@ class CertificatesApi:
             serial=certificate.serial,
             not_after=None if ends_at is None else format_time(ends_at),
             revoked=self._trust.has_revoked(certificate),
-            renewable=member is None or V5 in member.presence.features,
+            renewable=self._context.node.router.directory.supports(
+                node, abilities.CERTIFICATE_RENEWAL
+            ),
             renewal=renewal,
         )

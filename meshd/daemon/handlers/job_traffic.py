@@ -9,7 +9,7 @@ from meshd.daemon.handlers.job_waits import counted
 from meshd.routing.blob_traffic import is_in_orbit, total_traffic
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
-from protocols.features import V5
+from protocols import abilities
 from protocols.job import Traffic
 from protocols.receipt import WorkReceipt, read_receipt
 from protocols.types import Cid, NodeId
@@ -58,8 +58,7 @@ def measured_traffic(
 
 def _all_measure(router: Router, nodes: Sequence[NodeId]) -> bool:
     """Return whether all of these nodes are known to run a release that measures traffic."""
-    members = map(router.directory.members.get, nodes)
-    return all(member is not None and V5 in member.presence.features for member in members)
+    return all(router.directory.supports(node, abilities.TRAFFIC_COUNTS) for node in nodes)
 
 
 def _result_traffic(

@@ -46,10 +46,11 @@ from meshd.scheduler.standing.origin_rows import (
     MemberProgress,
     StandingJob,
 )
+from protocols import abilities
 from protocols.bounds import LETTER_BYTES_MAX, SLOTS_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.features import V4, V5, features_of
+from protocols.features import V4, features_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import NodeId
 
@@ -282,8 +283,8 @@ class StandingApi:
             if lacking := missing_features(router, node, features_of(spec) | {V4}):
                 why = f"it lacks {', '.join(sorted(lacking))}"
                 why = "its release is older than 0.4.0" if V4 in lacking else why
-            elif (request.replace or request.remove_files) and V5 not in advertised_by(
-                router, node
+            elif (request.replace or request.remove_files) and not router.directory.supports(
+                node, abilities.STANDING_CHANGES
             ):
                 why = "--replace and --remove-files need release 0.5.0 or later"
             if why:

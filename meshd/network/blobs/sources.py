@@ -16,7 +16,7 @@ from meshd.network.blobs.paths import DeliveryRate
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates, piece_bytes_at
 from meshd.routing.router import Router
-from protocols.features import V4
+from protocols import abilities
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SHARED_NS = SECOND
@@ -172,8 +172,7 @@ class BlobSource:
 
         It is 0 for a source of release 0.3.0 or earlier, which drops requests beyond `WINDOW_BASE`.
         """
-        member = self._router.directory.members.get(self.node)
-        if member is None or V4 not in member.presence.features:
+        if not self._router.directory.supports(self.node, abilities.WIDE_WINDOWS):
             return 0
         return self.delivery.window // max(1, len(self.running))
 

@@ -34,9 +34,10 @@ from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
+from protocols import abilities
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
-from protocols.features import FILES, V4, V5
+from protocols.features import FILES
 from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles, PublishedFile
 from protocols.forward import PacketIds
 from protocols.record import Presence
@@ -162,7 +163,7 @@ class FileListings:
 
     def _on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
         """Follow a node that has files. Only a reply empties a list, as a presence may be old."""
-        if V4 not in presence.features:
+        if not abilities.FILE_LISTS.is_among(presence.features):
             return self._forget(node)
         if self._is_following and FILES in presence.features and node != self._me:
             self._listing(node)
@@ -207,7 +208,8 @@ class FileListings:
         self._is_following |= wanted.follow
         members = self._router.directory.members
         if wanted.nodes:
-            nodes = {n for n in wanted.nodes if n in members and V4 in members[n].presence.features}
+            supports = self._router.directory.supports
+            nodes = {node for node in wanted.nodes if supports(node, abilities.FILE_LISTS)}
         else:
             nodes = {*filter(self._says_it_has_files, members), *self._listings}
         effects: list[Effect] = []
@@ -268,8 +270,7 @@ class FileListings:
         return self._on_changes(node, message, now)
 
     def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
-        member = self._router.directory.members.get(node)
-        is_earlier = member is not None and V5 not in member.presence.features
+        is_earlier = not self._router.directory.supports(node, abilities.PUBLISHED_OUTPUTS)
         return self._own.changes(after, now, is_earlier=is_earlier)
 
     def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:

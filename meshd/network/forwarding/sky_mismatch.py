@@ -20,7 +20,7 @@ from meshd.network.forwarding.handshake import Neighbour
 from meshd.network.forwarding.passes import Passes
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.router import Router
-from protocols.features import V5
+from protocols import abilities
 from protocols.link import Hello
 from protocols.types import HOUR, Instant, LinkId, NodeId
 
@@ -63,8 +63,7 @@ class SkyMismatches:
 
     def _is_older(self, node: NodeId) -> bool:
         """Return whether a node is known to run release 0.4.0 or earlier."""
-        member = self._router.directory.members.get(node)
-        return member is not None and V5 not in member.presence.features
+        return not self._router.directory.supports(node, abilities.SKY_MISMATCHES)
 
     def _echoes(self, theirs: Hello, now: Instant) -> bool:
         """Return whether a peer of an earlier release must be spared the news of another sky."""

@@ -27,9 +27,9 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
+from protocols import abilities
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
-from protocols.features import V6
 from protocols.forward import PacketIds
 from protocols.letter import STREAM_PASSED, Letter, Receipt
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
@@ -196,8 +196,8 @@ class LetterOutbox:
         if event.letter in self._sending:
             return "duplicate-id"
         if event.stream and self._numbering.may_repeat(now):
-            member = self._router.directory.members.get(event.destination)
-            if member is not None and V6 not in member.presence.features:
+            directory = self._router.directory
+            if not directory.supports(event.destination, abilities.RENUMBERED_STREAMS):
                 return "stream-unsafe"
         full = self._quotas.refusal(event.destination, event.port, len(event.body))
         return "letters-full" if full else ""

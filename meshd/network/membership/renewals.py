@@ -38,9 +38,9 @@ from meshd.core.trust.certificates import is_same_grant, renews
 from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from protocols import abilities
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.errors import MeshError, ProtocolError
-from protocols.features import V5
 from protocols.forward import PacketIds
 from protocols.outage import SCHEDULE_TTL_NS
 from protocols.priority import Priority
@@ -213,12 +213,11 @@ class CertificateRenewals:
         """Return the error code if a renewal's node is known to be unable to use it, or else ""."""
         node = certificate.node
         shown = self._trust.certificates.get(node)
-        member = self._router.directory.members.get(node)
         if self._trust.has_revoked(certificate):
             return "certificate-revoked"
         if shown is not None and not is_same_grant(certificate, shown):
             return "certificate-mismatch"
-        is_too_old = member is not None and V5 not in member.presence.features
+        is_too_old = not self._router.directory.supports(node, abilities.CERTIFICATE_RENEWAL)
         return "node-too-old" if is_too_old and (not shown or renews(certificate, shown)) else ""
 
     def _on_presence(self, node: NodeId, presence: Presence, now: Instant) -> list[Effect]:

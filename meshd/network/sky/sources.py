@@ -15,7 +15,7 @@ from math import inf
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from protocols.features import V5
+from protocols import abilities
 from protocols.sky import HeldManifest, SkyHoldings
 from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
@@ -160,8 +160,7 @@ class Holders:
 
     def _will_fetch(self, node: NodeId, download: SkyDownload) -> bool:
         """Return whether a node can be expected to become a source for this one."""
-        member = self._router.directory.members.get(node)
-        is_able = member is not None and V5 in member.presence.features
+        is_able = self._router.directory.supports(node, abilities.SKY_VERSIONS)
         is_failing = download.failures[node] or self.reports.get(node, NOTHING_HELD).is_stalled
         return is_able and not is_failing
 

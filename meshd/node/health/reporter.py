@@ -9,8 +9,8 @@ from meshd.core import Effect, PayloadOffered, Publish
 from meshd.network.gossip.gossip import Gossip
 from meshd.node.health.own_problems import RENEW_NS
 from meshd.routing.router import Router
+from protocols import abilities
 from protocols.codecs import HEALTH
-from protocols.features import V5
 from protocols.forward import PacketIds
 from protocols.health import HEALTH_PORT, HEALTH_TTL_NS, HealthNotice, HealthReport
 from protocols.record import KINDS
@@ -101,14 +101,13 @@ class Reporter:
     ) -> list[Effect]:
         if not self._gossip.scope.is_local:
             return []
-        members = self._router.directory.members
         payload = HEALTH.encode(HealthNotice(self._gossip.tables().own_sequence + 1, report))
         self._notified = {
             node: at for node, at in self._notified.items() if now - at < NOTICE_LIFETIME_NS
         }
         effects: list[Effect] = []
         for node in sorted({*origins} - {self._me, *self._notified}):
-            if node not in members or V5 in members[node].presence.features:
+            if self._router.directory.supports(node, abilities.HEALTH_NOTICES):
                 self._notified[node] = now
                 packet = self._ids.next(now)
                 effects.append(

@@ -42,9 +42,9 @@ from meshd.scheduler.jobs.unsettled import (
     publication_rows,
 )
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, JobMessenger, Messenger
+from protocols import abilities
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
-from protocols.features import V5
 from protocols.files import (
     CHANGES_MAX,
     FILE_PORT,
@@ -320,8 +320,9 @@ class Publications:
 
     def _possible_holders(self) -> list[NodeId]:
         """Return the other known nodes of this operator whose release can keep a second copy."""
-        members = self._router.directory.members.items()
-        able = (node for node, each in members if node != self._me and V5 in each.presence.features)
+        directory = self._router.directory
+        others = (node for node in directory.members if node != self._me)
+        able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
     def _second_holder(self, made: _Made, sink: NodeId | None, now: Instant) -> NodeId | None:

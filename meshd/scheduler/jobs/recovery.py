@@ -42,13 +42,13 @@ from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown, inquiry_rows
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
-from meshd.scheduler.placement.constraints import advertised_by, operator_of
+from meshd.scheduler.placement.constraints import operator_of
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, Messenger
 from meshd.scheduler.replication.state import END_KEY
+from protocols import abilities
 from protocols.bounds import SPLIT_PARTS_MAX
 from protocols.codecs import GUARD, RECOVERY
 from protocols.errors import ProtocolError
-from protocols.features import V6
 from protocols.guard import AppendRows
 from protocols.record import Presence
 from protocols.recovery import (
@@ -230,7 +230,7 @@ class JobRecovery:
         """Return whether a node may know these messages. In a lattice, few nodes are known."""
         if node not in self._router.directory.members:
             return self._scheduler.host is not None
-        return V6 in advertised_by(self._router, node)
+        return self._router.directory.supports(node, abilities.JOB_RECOVERY)
 
     def _may_guard(self, node: NodeId, row: JobRow) -> bool:
         """Return whether a job's `placement.operator` lets a node report on its state."""

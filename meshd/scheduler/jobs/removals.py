@@ -27,10 +27,9 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
-from protocols.features import V5
+from protocols import abilities
 from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs, Requester
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
@@ -218,7 +217,7 @@ class JobRemovals:
         self._tries[node] = tries + 1
         arrives_at = max(now, self._gaps.arrival(node, now) or now)
         self._timers.set(node, arrives_at + REMOVAL_BACKOFF.delay_ns(tries))
-        if node in self._router.directory.members and V5 not in advertised_by(self._router, node):
+        if not self._router.directory.supports(node, abilities.JOB_REMOVAL):
             return []
         jobs = tuple(islice(self._pending[node], REMOVED_AT_ONCE_MAX))
         by = tuple(self.log.by_job.get(job, Requester(self._me)) for job in jobs)

@@ -55,7 +55,6 @@ from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
 from meshd.scheduler.jobs.child_host import ChildHost
-from meshd.scheduler.jobs.coordinator.batches import accepts_batches
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setbacks import Damage
@@ -83,10 +82,10 @@ from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.sunlight import supply_of
 from meshd.scheduler.zones.directory import ZoneDirectory
+from protocols import abilities
 from protocols.certificate import Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
-from protocols.features import V5
 from protocols.job import (
     STILL_FETCHING,
     Adopt,
@@ -225,13 +224,13 @@ class Scheduler:
             self._receipts,
             router.pace,
             router.local_health,
-            lambda node: accepts_batches(router, node),
+            lambda node: router.directory.supports(node, abilities.RECEIPT_BATCHES),
             lambda: advertised_by(router, self._me),
             router.outages,
             self.gaps,
             RouteRates(self._me, router),
             self.loads.forecast_end,
-            lambda node: V5 in advertised_by(router, node),
+            lambda node: router.directory.supports(node, abilities.TRAFFIC_COUNTS),
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -306,8 +305,8 @@ class Scheduler:
         identity to their users. Guardians then refuse a second job with that id.
         """
         directory = self._router.directory
-        present = (node for node in directory.members if node not in directory.suspects)
-        is_mixed = any(map(self.replicator.runs_earlier_release, present))
+        earlier = directory.lacking(abilities.JOB_IDENTITIES)
+        is_mixed = any(node not in directory.suspects for node in earlier)
         # A node of an earlier release may still have the results of a removed job with this id.
         is_used = self.removals.awaited(job) or self.removals.was_removed(job, self._me)
         is_free = self.find(job) is None and not is_used
@@ -496,7 +495,11 @@ class Scheduler:
             by = None if user is None else Requester(self._me, user)
             return self.coordinator.cancel(job, now, by)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
-        nodes = (node for node in replica.raft.others if V5 in advertised_by(self._router, node))
+        nodes = (
+            node
+            for node in replica.raft.others
+            if self._router.directory.supports(node, abilities.CANCEL_REQUESTS)
+        )
         return [self._messenger.send(node, request, now) for node in nodes]
 
     def _on_cancel_request(
@@ -663,4 +666,6 @@ class Scheduler:
         """Return whether a coordinator repeats an announcement, and can be asked for patience."""
         known = self.sink.expected.get((ready.job, ready.result))
         is_repeated = known and (known[1].shard, known[1].epoch) == (ready.shard, ready.epoch)
-        return bool(is_repeated) and not self.replicator.runs_earlier_release(leader)
+        return bool(is_repeated) and self._router.directory.supports(
+            leader, abilities.RESULT_PROGRESS
+        )

@@ -27,7 +27,6 @@ from meshd.scheduler.placement.candidates import (
 )
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
-    advertised_by,
     is_unconstrained,
     memory_of,
 )
@@ -50,8 +49,9 @@ from meshd.scheduler.placement.request import (
     shards_at_once,
 )
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
+from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.features import V4_WORK_S_MAX, V5
+from protocols.features import V4_WORK_S_MAX
 from protocols.job import Bid, Probe
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
@@ -203,7 +203,9 @@ class ResourceBroker:
             )
         day_ns = V4_WORK_S_MAX * SECOND
         is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
-        if is_short or V5 in advertised_by(self.transfer_costs.router, node):
+        if is_short or self.transfer_costs.router.directory.supports(
+            node, abilities.LONG_RUN_TIMES
+        ):
             return probe
         return msgspec.structs.replace(
             probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)

@@ -15,6 +15,7 @@ from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.gaps import REUSE_NS, Gaps
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
+from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.record import BookedRun
 from protocols.types import HOUR, MINUTE, Cid, Duration, Instant, NodeId
@@ -157,7 +158,7 @@ class Forecast:
         """
         reported_at = self.arrival(node, self.me, ends_at)
         is_late = reported_at > ends_at + MESSAGE_LIFETIME_NS
-        if is_late and self.router.directory.runs_earlier_release(node):
+        if is_late and not self.router.directory.supports(node, abilities.REPORTS_ACROSS_GAPS):
             return reported_at + UNPLANNED_NS  # Its report is lost, and repeated ever more rarely.
         announced_at = self.arrival(self.me, self.sink, reported_at)
         if lot.delivered_bytes <= PUSHED_BYTES_MAX:

@@ -30,7 +30,6 @@ from meshd.scheduler.placement.candidates import (
     Longs,
     utilization,
 )
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS, predicted
@@ -42,8 +41,8 @@ from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
 from meshd.scheduler.placement.slots import STOP_NS
 from meshd.scheduler.placement.speeds import NodeSpeeds
+from protocols import abilities
 from protocols.bounds import SPEED_MIN
-from protocols.features import V5
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -135,7 +134,7 @@ class LoadTable:
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
-        self._before_v5: list[NodeId] | None = None
+        self._without_forecasts: list[NodeId] | None = None
         """The members that ignore power forecasts, or None if members have changed since."""
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
@@ -164,7 +163,7 @@ class LoadTable:
         """Adopt the idle loads that the roster lists, and discard all cached assessments."""
         earlier = {**self._roster.beacons, **self._idle_changes}
         self._roster = roster
-        self._before_v5 = None
+        self._without_forecasts = None
         self._idle_changes = {
             node: idle for node, idle in earlier.items() if idle and node not in roster.beacons
         }
@@ -177,7 +176,7 @@ class LoadTable:
         None removes the idle load, unless the roster lists one for the node.
         """
         self._reassess(author)
-        self._before_v5 = None
+        self._without_forecasts = None
         if idle is not None:
             self._idle_changes[author] = (idle, issued_at)
         elif author not in self._roster.beacons:
@@ -285,7 +284,7 @@ class LoadTable:
 
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
-        self._before_v5 = None
+        self._without_forecasts = None
         self._bids.pop(node, None)
         self._wide_asks.pop(node, None)
         self._bookings.pop(node, None)
@@ -342,10 +341,9 @@ class LoadTable:
         that their renewals share frames.
         """
         directory = self._router.directory
-        if self._before_v5 is None:
-            members = directory.members.items()
-            self._before_v5 = [node for node, each in members if V5 not in each.presence.features]
-        if any(directory.verdicts.get(node) != "gone" for node in self._before_v5):
+        if self._without_forecasts is None:
+            self._without_forecasts = directory.lacking(abilities.POWER_FORECASTS)
+        if any(directory.verdicts.get(node) != "gone" for node in self._without_forecasts):
             return None
         span_ns = FORECAST_SPAN_NS if self._router.gossip_hops is None else FORECAST_GRID_NS
         soonest = now + span_ns // 2
@@ -529,7 +527,7 @@ class LoadTable:
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
         beacon = None if node.is_away else self._current(node.node, now)[0]
-        displaces = V5 in advertised_by(self._router, node.node)
+        displaces = self._router.directory.supports(node.node, abilities.PREEMPTION)
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
         return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)

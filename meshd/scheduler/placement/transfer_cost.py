@@ -15,12 +15,11 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.fetches import FetchSchedule, HolderRoutes, Holders, Mask
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, UNPLANNED_NS, Booking
 from meshd.scheduler.placement.request import Blob, Lot
+from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.features import V5
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -132,7 +131,10 @@ class TransferCosts:
             is_in_orbit=side_of,
             needs=needs,
             in_orbit=in_orbit,
-            asks_peers=np.array([V5 in advertised_by(router, node) for node in nodes], np.bool_),
+            asks_peers=np.array(
+                [router.directory.supports(node, abilities.PEER_SOURCES) for node in nodes],
+                np.bool_,
+            ),
             holders=self._holders(lots, bookings, now),
         )
 

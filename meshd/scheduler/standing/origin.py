@@ -41,7 +41,6 @@ from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.identity import identity_of, untagged
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.collection import Collection
 from meshd.scheduler.standing.courier import Courier, answer_due
 from meshd.scheduler.standing.origin_rows import (
@@ -54,9 +53,9 @@ from meshd.scheduler.standing.origin_rows import (
     StandingJob,
     StandingRow,
 )
+from protocols import abilities
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import V5
 from protocols.job import URGENT_PRIORITY
 from protocols.record import Presence
 from protocols.reservations import without_reservations
@@ -277,7 +276,7 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
-        if V5 in advertised_by(self._router, node):
+        if self._router.directory.supports(node, abilities.RESERVATIONS):
             return order
         return replace(order, spec=without_reservations(order.spec))
 

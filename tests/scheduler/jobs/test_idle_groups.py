@@ -170,7 +170,7 @@ def test_idle_groups_stay_quiet_across_a_gap(sent, monkeypatch):
 def test_earlier_guardians_get_every_heartbeat_and_no_more_jobs_than_they_have_room_for(
     sent, monkeypatch
 ):
-    monkeypatch.setattr(JobReplicator, "_runs_v5", lambda self, node: False)
+    monkeypatch.setattr(JobReplicator, "_can_idle", lambda self, node: False)
     monkeypatch.setattr(replicator, "EARLIER_GUARDIAN_JOBS_MAX", 9)
     world = full_mesh()
     jobs = waiting_jobs(world)
@@ -213,7 +213,7 @@ def test_a_follower_that_returns_with_an_earlier_release_and_no_disk_gets_its_jo
     world.run_for(15 * SECOND)
     earlier = world.host("c").id
     handle = JobReplicator._on_node_message
-    monkeypatch.setattr(JobReplicator, "_runs_v5", lambda self, node: node != earlier)
+    monkeypatch.setattr(JobReplicator, "_can_idle", lambda self, node: node != earlier)
     monkeypatch.setattr(
         JobReplicator,
         "_on_node_message",

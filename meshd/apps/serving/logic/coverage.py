@@ -21,7 +21,7 @@ from meshd.scheduler.placement.succession import (
     is_drained,
     longest_stay,
 )
-from protocols.features import JOBS_3, STREAMS
+from protocols import abilities
 from protocols.types import Duration, Instant, NodeId
 
 NEAREST_MAX = 64
@@ -109,8 +109,7 @@ class CoverageReader:
 
     def old_nodes(self) -> set[NodeId]:
         """Return the members that run a release before 0.3.0."""
-        members = self._router.directory.members.items()
-        return {node for node, member in members if JOBS_3 not in member.presence.features}
+        return set(self._router.directory.lacking(abilities.NEWER_MODELS))
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
@@ -127,4 +126,4 @@ class CoverageReader:
             return False
         idle = member.presence.idle
         offers = idle is not None and idle.slots > 0 and (node == self._me or "onnx" in idle.kinds)
-        return offers and STREAMS in member.presence.features
+        return offers and self._router.directory.supports(node, abilities.BYTE_STREAMS)

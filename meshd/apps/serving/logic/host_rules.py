@@ -8,10 +8,10 @@ from itertools import islice
 import msgspec
 
 from meshd.routing.router import Router
-from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by
+from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
-from protocols.features import V5
+from protocols import abilities
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
 from protocols.types import Duration, Instant, NodeId
 
@@ -58,7 +58,7 @@ class HostRules:
 
     def permanent_refusal(self, node: NodeId) -> str:
         """Return why a node may not hold the model wherever it is, or "" if it may."""
-        is_old = V5 not in advertised_by(self._router, node)
+        is_old = not self._router.directory.supports(node, abilities.MODEL_CONSTRAINTS)
         if is_old and self._constraints.accelerator != ANY_ACCELERATOR:
             return "its release of meshd cannot choose a served model's accelerator; upgrade it"
         return self._fixed_check(node)
@@ -88,7 +88,7 @@ class HostRules:
 
     def may_control(self, node: NodeId) -> bool:
         """Return whether a node may keep a copy of the model, and would enforce its constraints."""
-        is_old = V5 not in advertised_by(self._router, node)
+        is_old = not self._router.directory.supports(node, abilities.MODEL_CONSTRAINTS)
         if is_old and self._constraints != ModelConstraints():
             return False
         return not self.permanent_refusal(node)

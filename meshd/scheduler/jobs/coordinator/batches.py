@@ -16,7 +16,7 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of, missing_features
+from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
 from meshd.scheduler.placement.holders import record_offer
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, PlacementRequest, shards_at_once
@@ -30,11 +30,6 @@ BATCHED_SHARDS_MIN = 65
 
 _FEATURES = frozenset([SHARD_BATCHES])
 """The protocol features that a node must advertise to take part in batching."""
-
-
-def accepts_batches(router: Router, node: NodeId) -> bool:
-    """Return whether a node's release supports batches of shards and their shared signature."""
-    return not missing_features(router, node, _FEATURES)
 
 
 def is_tiny(job: ActiveJob) -> bool:

@@ -48,8 +48,8 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import Lot, expected_bytes
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
+from protocols import abilities
 from protocols.errors import InputError
-from protocols.features import V5
 from protocols.guard import Members
 from protocols.job import (
     JOB_ENDED,
@@ -195,8 +195,7 @@ class LeaseGrants:
 
     def _receives_files(self, node: NodeId) -> bool:
         """Return whether a node understands passed files. An unknown node is taken to do so."""
-        member = self._router.directory.members.get(node)
-        return member is None or V5 in member.presence.features
+        return self._router.directory.supports(node, abilities.PASSED_FILES)
 
     def _has_newer_node(self, job: ActiveJob, shard: int, now: Instant) -> bool:
         """Return whether a node that understands passed files can get a row before its deadline."""
@@ -243,10 +242,8 @@ class LeaseGrants:
         own = job.spec_of(shard)
         if claimed_ns(job.row.spec.work(own), own) < LONG_SHARD_NS or job.split is not None:
             return False
-        replicator = self._replicator
-        return not (
-            replicator and any(map(replicator.runs_earlier_release, self._leaders(job.name)))
-        )
+        supports = self._router.directory.supports
+        return all(supports(node, abilities.LONG_LEASES) for node in self._leaders(job.name))
 
     def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
         """Give a shard's holder a whole lease from now on."""

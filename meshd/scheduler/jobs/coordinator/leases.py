@@ -20,8 +20,8 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
+from protocols import abilities
 from protocols.bounds import EPOCH_LIMIT, SHARDS_MAX
-from protocols.features import WORKERS_2
 from protocols.job import (
     STILL_FETCHING,
     URGENT_PRIORITY,
@@ -334,13 +334,11 @@ class Leases(LeaseGrants):
         A shard that failed on that release may need newer worker features, so its retry should go
         to a newer node first.
         """
-        members = self._router.directory.members
-        if holder not in members or WORKERS_2 in members[holder].presence.features:
+        directory = self._router.directory
+        if directory.supports(holder, abilities.NEWER_PROGRAMS):
             return []
-        old = [
-            node for node, member in members.items() if WORKERS_2 not in member.presence.features
-        ]
-        return old if len(old) < len(members) else []
+        old = directory.lacking(abilities.NEWER_PROGRAMS)
+        return old if len(old) < len(directory.members) else []
 
     def _is_caused_by_passed_files(
         self, job: ActiveJob, number: int, code: str, message: str
@@ -437,7 +435,7 @@ class Leases(LeaseGrants):
 
         It cannot if the id of a retry is shortened, and so does not lead to the earlier attempts.
         """
-        if self._replicator and self._replicator.runs_earlier_release(job.sink):
+        if not self._router.directory.supports(job.sink, abilities.RESULT_PROGRESS):
             return None
         is_traceable = job.row.retry_of in (None, job.name.partition("~")[0])
         return job.stored if job.stored and is_traceable else None

@@ -12,8 +12,9 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.messenger import PUSHED_MAX
+from protocols import abilities
 from protocols.bounds import INPUTS_MAX
-from protocols.features import V4_WORK_S_MAX, V5
+from protocols.features import V4_WORK_S_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, image_cids
@@ -74,7 +75,7 @@ def offer_of(
 def fitted(offer: Offer, features: Sequence[str]) -> Offer:
     """Return an offer that fits in a packet, and that a node with these features can decode."""
     offer = replace(offer, limits=offered_limits(offer.limits, features))
-    if V5 in features:
+    if abilities.PEER_SOURCES.is_among(features):
         is_crowded = len(offer.passed or ()) > SOURCED_PASSED_MAX
         return replace(offer, sources=None) if is_crowded else offer
     return replace(
@@ -89,7 +90,8 @@ def fitted(offer: Offer, features: Sequence[str]) -> Offer:
 
 def decodable_ns(time_ns: Duration, features: Sequence[str]) -> Duration:
     """Return a duration of work, limited to one day for a node of release 0.4.0 or earlier."""
-    return time_ns if V5 in features else min(time_ns, V4_WORK_S_MAX * SECOND)
+    is_able = abilities.LONG_RUN_TIMES.is_among(features)
+    return time_ns if is_able else min(time_ns, V4_WORK_S_MAX * SECOND)
 
 
 def published_name(job: ActiveJob, number: int) -> str:

@@ -47,7 +47,6 @@ from meshd.scheduler.jobs.replicated_rows import (
     view_of,
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
@@ -56,9 +55,9 @@ from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQui
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
+from protocols import abilities
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import V5
 from protocols.guard import (
     AppendReply,
     AppendRows,
@@ -203,7 +202,7 @@ class JobReplicator:
         self._me = me
         self._router = router
         self._routes = routes = GuardianRoutes(me, router, loads.gaps)
-        self.runs_earlier_release = router.directory.runs_earlier_release
+        self._supports = router.directory.supports
         self._loads = loads
         self._pace = router.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
@@ -371,7 +370,9 @@ class JobReplicator:
         replica = self.replicas.get(checkpoint.job)
         nodes = replica.raft.others if replica else ()
         if checkpoint.inputs is not None:
-            nodes = tuple(node for node in nodes if not self.runs_earlier_release(node))
+            nodes = tuple(
+                node for node in nodes if self._supports(node, abilities.CHECKPOINT_INPUTS)
+            )
         return [self._send(node, checkpoint, now) for node in nodes]
 
     # --- events and timers ----------------------------------------------------------------------
@@ -479,7 +480,7 @@ class JobReplicator:
         replica = self.replicas.get(message.job)
         if replica is not None and source not in replica.strangers:
             replica.strangers = (*replica.strangers, source)[-GUARDIANS_MAX:]
-        if self.runs_earlier_release(source):
+        if not self._supports(source, abilities.JOB_IDENTITIES):
             return []
         return [self._send(source, JobExists(message.job, message.ends_at), now)]
 
@@ -555,13 +556,13 @@ class JobReplicator:
 
     def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
         """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
-        if self._table.led_groups[node] < QUIESCE_FROM or not self._runs_v5(node):
+        if self._table.led_groups[node] < QUIESCE_FROM or not self._can_idle(node):
             return False
         is_retiring = self._router.outages.is_retiring
         return not (is_retiring(self._me, now) or is_retiring(node, now))
 
-    def _runs_v5(self, node: NodeId) -> bool:
-        return V5 in advertised_by(self._router, node)
+    def _can_idle(self, node: NodeId) -> bool:
+        return self._router.directory.supports(node, abilities.IDLE_GROUPS)
 
     def _on_resumed(self, name: JobId, now: Instant) -> None:
         replica = self.live[name]
@@ -581,7 +582,7 @@ class JobReplicator:
 
     def _on_answer(self, node: NodeId, incarnation: Incarnation | None, now: Instant) -> None:
         """Note a follower that may be a founding member of the next jobs, having room for them."""
-        if incarnation is None or not self._runs_v5(node):
+        if incarnation is None or not self._can_idle(node):
             self._founders.pop(node, None)
         else:
             self._founders[node] = (incarnation, now + self._pace.stretch(LEADER_HEARTBEAT_NS))
@@ -599,7 +600,9 @@ class JobReplicator:
         replica = ReplicatedJob(raft, self._local_deadline)
         raft.admission.incarnation = self._memory.incarnation_for(name)
         raft.admission.founders = lambda: founders_of(raft.rows)
-        raft.admission.lists_absent = lambda leader: not self.runs_earlier_release(leader)
+        raft.admission.lists_absent = lambda leader: self._supports(
+            leader, abilities.JOB_IDENTITIES
+        )
         replica.raft.is_retiring = self._router.outages.is_retiring
         replica.raft.gaps = self._routes.new_gap_waits()
         self._table.add(name, replica)
@@ -651,7 +654,7 @@ class JobReplicator:
 
     def _identified(self, node: NodeId, message: RaftMessage, now: Instant) -> RaftMessage:
         """Add the job's deadline, incarnations and sessions to a message, if `node` uses them."""
-        if self.runs_earlier_release(node):
+        if not self._supports(node, abilities.JOB_IDENTITIES):
             return message
         replica = self.replicas[message.job]
         raft = replica.raft
@@ -744,7 +747,7 @@ class JobReplicator:
         able = (node for node in ranked if needs.admits(router, node))
         able = (node for node in able if not router.outages.is_retiring(node, now))
         led = self._table.led_groups
-        able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._runs_v5(n))
+        able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._can_idle(n))
         until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
         steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
         return list(islice(steady, GUARDIANS_MAX))

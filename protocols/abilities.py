@@ -1,0 +1,138 @@
+"""What a peer can do, by name, with the advertised feature that proves it.
+
+A presence lists few features, because each one lengthens it, and most stand for a whole release.
+Code asks `Directory.supports` about an ability instead, so that it need not know the releases.
+
+A node's presence may be unknown, as most are in a lattice. Such a node has none of these abilities,
+except for those that are assumed. An ability is assumed where doing without it would stop or refuse
+work that any recent node can do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from dataclasses import dataclass
+
+from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, WORKERS_2
+
+
+@dataclass(frozen=True, eq=False)
+class Ability:
+    """Something that only the nodes with a certain feature can do."""
+
+    feature: str
+    is_assumed: bool = False
+    """Whether a node whose presence is unknown is taken to have the ability."""
+
+    def is_among(self, advertised: Container[str]) -> bool:
+        """Return whether a node that advertises these features has the ability."""
+        return self.feature in advertised
+
+
+BYTE_STREAMS = Ability(STREAMS, is_assumed=True)
+"""It accepts the byte streams of tunnels and served models."""
+
+NEWER_PROGRAMS = Ability(WORKERS_2, is_assumed=True)
+"""Its workers run the kinds of program that the first release lacked."""
+
+RECEIPT_BATCHES = Ability(SHARD_BATCHES)
+"""It reports tiny shards in batches, and verifies a batch's receipts."""
+
+MODEL_CONTROL = Ability(JOBS_3)
+"""It understands `ControlState`, and so can stand by for a model's controller."""
+
+NEWER_MODELS = Ability(JOBS_3)
+"""It serves the models and the sampling options that came after the first ones."""
+
+CHECKPOINT_INPUTS = Ability(V4, is_assumed=True)
+"""It stores a checkpoint together with the digest of its inputs."""
+
+FILE_LISTS = Ability(V4)
+"""It answers requests for the list of its published files."""
+
+JOB_IDENTITIES = Ability(V4, is_assumed=True)
+"""It tells two submissions with one id apart, and knows the incarnations of guardians."""
+
+LONG_LEASES = Ability(V4, is_assumed=True)
+"""It expects the long lease of a long shard when it takes over a job."""
+
+REPORTS_ACROSS_GAPS = Ability(V4, is_assumed=True)
+"""It gives its reports on shards a lifetime that outlasts a predicted gap."""
+
+RESULT_PROGRESS = Ability(V4, is_assumed=True)
+"""It takes part in the exchange about results that are lost or still on their way."""
+
+WIDE_WINDOWS = Ability(V4)
+"""It queues more requests for pieces of blobs than `WINDOW_BASE`."""
+
+BACKLOG_NOTICES = Ability(V5)
+"""It understands `Backlog`."""
+
+CANCEL_REQUESTS = Ability(V5)
+"""It cancels a job that it leads when another guardian asks."""
+
+CERTIFICATE_RENEWAL = Ability(V5, is_assumed=True)
+"""It installs a renewed certificate that arrives through the mesh."""
+
+HEALTH_NOTICES = Ability(V5, is_assumed=True)
+"""It takes notice of a health report that is sent to it directly."""
+
+IDLE_GROUPS = Ability(V5)
+"""It keeps a session with another guardian, so that their idle Raft groups fall silent."""
+
+JOB_REMOVAL = Ability(V5, is_assumed=True)
+"""It deletes a job's record and results when the job is removed."""
+
+LONG_RUN_TIMES = Ability(V5)
+"""It decodes run times of more than one day."""
+
+MODEL_CONSTRAINTS = Ability(V5)
+"""It enforces the constraints of a served model, including its accelerator."""
+
+MODEL_SUMMARIES = Ability(V5)
+"""It answers requests for the summary of a model that it controls."""
+
+PASSED_FILES = Ability(V5, is_assumed=True)
+"""It gives a shard the files that the earlier stages have passed on."""
+
+PEER_SOURCES = Ability(V5)
+"""It fetches a job's blobs from the other holders that an offer names."""
+
+POWER_FORECASTS = Ability(V5)
+"""It does not take the lack of a beacon for ample power."""
+
+PREEMPTION = Ability(V5)
+"""It lets an urgent shard displace another."""
+
+PUBLISHED_OUTPUTS = Ability(V5, is_assumed=True)
+"""It understands the outputs of jobs in a list of published files."""
+
+RESERVATIONS = Ability(V5)
+"""It reserves memory for a shard."""
+
+RULE_VALUES = Ability(V5)
+"""It understands `RuleValue`."""
+
+SECOND_COPIES = Ability(V5)
+"""It keeps a second copy of another node's published outputs."""
+
+SKY_MISMATCHES = Ability(V5, is_assumed=True)
+"""It keeps a link to a neighbour whose sky differs from its own."""
+
+SKY_VERSIONS = Ability(V5)
+"""It fetches a new version of the sky, and passes it on."""
+
+STANDING_CHANGES = Ability(V5)
+"""It replaces the program of a standing job, and removes processed files."""
+
+TRAFFIC_COUNTS = Ability(V5)
+"""It measures and understands the traffic that a job causes."""
+
+JOB_RECOVERY = Ability(V6)
+"""It tells a restored node what has become of that node's jobs."""
+
+RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
+"""It delivers the letters of a sender that has lost the numbers of its streams."""
+
+TOKEN_REVOCATION = Ability(V6)
+"""It refuses revoked tokens."""
