@@ -1,4 +1,4 @@
-"""What a peer can do, by name, with the advertised feature that proves it.
+"""The abilities of peers, each with the advertised feature that proves it.
 
 A presence lists few features, because each one lengthens it, and most stand for a whole release.
 Code asks `Directory.supports` about an ability instead, so that it need not know the releases.
@@ -30,109 +30,112 @@ class Ability:
 
 
 BYTE_STREAMS = Ability(STREAMS, is_assumed=True)
-"""It accepts the byte streams of tunnels and served models."""
+"""The node accepts the byte streams of tunnels and served models."""
 
 NEWER_PROGRAMS = Ability(WORKERS_2, is_assumed=True)
-"""Its workers run the kinds of program that the first release lacked."""
+"""The node's workers run the kinds of program that the first release lacked."""
 
 RECEIPT_BATCHES = Ability(SHARD_BATCHES)
-"""It reports tiny shards in batches, and verifies a batch's receipts."""
+"""The node reports tiny shards in batches, and verifies a batch's receipts."""
 
 MODEL_CONTROL = Ability(JOBS_3)
-"""It understands `ControlState`, and so can stand by for a model's controller."""
+"""The node understands `ControlState`, and so can stand by for a model's controller."""
 
 NEWER_MODELS = Ability(JOBS_3)
-"""It serves the models and the sampling options that came after the first ones."""
+"""The node serves the models and the sampling options that came after the first ones."""
 
 CHECKPOINT_INPUTS = Ability(V4, is_assumed=True)
-"""It stores a checkpoint together with the digest of its inputs."""
+"""The node stores a checkpoint together with the digest of its inputs."""
 
 FILE_LISTS = Ability(V4)
-"""It answers requests for the list of its published files."""
+"""The node answers requests for the list of its published files."""
 
 JOB_IDENTITIES = Ability(V4, is_assumed=True)
-"""It tells two submissions with one id apart, and knows the incarnations of guardians."""
+"""The node tells two submissions with one id apart, and knows the incarnations of guardians."""
 
 LONG_LEASES = Ability(V4, is_assumed=True)
-"""It expects the long lease of a long shard when it takes over a job."""
+"""The node expects the long lease of a long shard when it takes over a job."""
 
 REPORTS_ACROSS_GAPS = Ability(V4, is_assumed=True)
-"""It gives its reports on shards a lifetime that outlasts a predicted gap."""
+"""The node gives its reports on shards a lifetime that outlasts a predicted gap."""
 
 RESULT_PROGRESS = Ability(V4, is_assumed=True)
-"""It takes part in the exchange about results that are lost or still on their way."""
+"""The node takes part in the exchange about results that are lost or still on their way."""
 
 WIDE_WINDOWS = Ability(V4)
-"""It queues more requests for pieces of blobs than `WINDOW_BASE`."""
+"""The node queues more requests for pieces of blobs than `WINDOW_BASE`."""
 
 BACKLOG_NOTICES = Ability(V5)
-"""It understands `Backlog`."""
+"""The node understands `Backlog`."""
 
 CANCEL_REQUESTS = Ability(V5)
-"""It cancels a job that it leads when another guardian asks."""
+"""The node cancels a job that it leads when another guardian asks."""
 
 CERTIFICATE_RENEWAL = Ability(V5, is_assumed=True)
-"""It installs a renewed certificate that arrives through the mesh."""
+"""The node installs a renewed certificate that arrives through the mesh."""
 
 HEALTH_NOTICES = Ability(V5, is_assumed=True)
-"""It takes notice of a health report that is sent to it directly."""
+"""The node takes notice of a health report that is sent to it directly."""
 
 IDLE_GROUPS = Ability(V5)
-"""It keeps a session with another guardian, so that their idle Raft groups fall silent."""
+"""The node keeps a session with another guardian, so that their idle Raft groups fall silent."""
 
 JOB_REMOVAL = Ability(V5, is_assumed=True)
-"""It deletes a job's record and results when the job is removed."""
+"""The node deletes a job's record and results when the job is removed."""
 
 LONG_RUN_TIMES = Ability(V5)
-"""It decodes run times of more than one day."""
+"""The node decodes run times of more than one day."""
 
 MODEL_CONSTRAINTS = Ability(V5)
-"""It enforces the constraints of a served model, including its accelerator."""
+"""The node enforces the constraints of a served model, including its accelerator."""
 
 MODEL_SUMMARIES = Ability(V5)
-"""It answers requests for the summary of a model that it controls."""
+"""The node answers requests for the summary of a model that it controls."""
 
 PASSED_FILES = Ability(V5, is_assumed=True)
-"""It gives a shard the files that the earlier stages have passed on."""
+"""The node gives a shard the files that the earlier stages have passed on."""
 
 PEER_SOURCES = Ability(V5)
-"""It fetches a job's blobs from the other holders that an offer names."""
+"""The node fetches a job's blobs from the other holders that an offer names."""
 
 POWER_FORECASTS = Ability(V5)
-"""It does not take the lack of a beacon for ample power."""
+"""The node does not take the lack of a beacon for ample power."""
 
 PREEMPTION = Ability(V5)
-"""It lets an urgent shard displace another."""
+"""The node lets an urgent shard displace another."""
 
 PUBLISHED_OUTPUTS = Ability(V5, is_assumed=True)
-"""It understands the outputs of jobs in a list of published files."""
+"""The node understands the outputs of jobs in a list of published files."""
 
 RESERVATIONS = Ability(V5)
-"""It reserves memory for a shard."""
+"""The node reserves memory for a shard."""
 
 RULE_VALUES = Ability(V5)
-"""It understands `RuleValue`."""
+"""The node understands `RuleValue`."""
+
+RUN_REPORTS = Ability(V5)
+"""The node acknowledges the checkpoints of its jobs, and acts on reports of overdue shards."""
 
 SECOND_COPIES = Ability(V5)
-"""It keeps a second copy of another node's published outputs."""
+"""The node keeps a second copy of another node's published outputs."""
 
 SKY_MISMATCHES = Ability(V5, is_assumed=True)
-"""It keeps a link to a neighbour whose sky differs from its own."""
+"""The node keeps a link to a neighbour whose sky differs from its own."""
 
 SKY_VERSIONS = Ability(V5)
-"""It fetches a new version of the sky, and passes it on."""
+"""The node fetches a new version of the sky, and passes it on."""
 
 STANDING_CHANGES = Ability(V5)
-"""It replaces the program of a standing job, and removes processed files."""
+"""The node replaces the program of a standing job, and removes processed files."""
 
 TRAFFIC_COUNTS = Ability(V5)
-"""It measures and understands the traffic that a job causes."""
+"""The node measures the traffic that a job causes."""
 
 JOB_RECOVERY = Ability(V6)
-"""It tells a restored node what has become of that node's jobs."""
+"""The node tells a restored node what has become of that node's jobs."""
 
 RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
-"""It delivers the letters of a sender that has lost the numbers of its streams."""
+"""The node delivers the letters of a sender that has lost the numbers of its streams."""
 
 TOKEN_REVOCATION = Ability(V6)
-"""It refuses revoked tokens."""
+"""The node refuses revoked tokens."""

@@ -186,13 +186,13 @@ def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool
 
 def _open_work(restoration: Restoration) -> dict[str, list[Any]]:
     """Return the letters that may be read again and the unfinished jobs, as JSON."""
-    from meshd.scheduler.jobs.identity import untagged
+    from meshd.scheduler.jobs.job_ids import parse_id, untagged
 
     letters = [
         {"letter": each.letter.id, "source": each.source, "port": each.letter.port}
         for each in restoration.letters
     ]
-    jobs = {untagged(job.partition("~")[0]) for job in restoration.jobs}
+    jobs = {untagged(parse_id(job).first) for job in restoration.jobs}
     return {"letters": letters, "jobs": sorted(jobs)}
 
 

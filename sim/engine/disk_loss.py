@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import IdKind, is_task, parse_id
 from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
@@ -46,7 +46,8 @@ class DiskLoss:
 
     def repeats_turn(self, job: JobId) -> bool:
         """Return whether a job is a turn of a service that went back to an earlier turn."""
-        return job.rpartition(".")[0] in self.stale_services
+        parsed = parse_id(job)
+        return parsed.kind is IdKind.TURN and parsed.stem in self.stale_services
 
 
 def jobs_in(keys: Iterable[str]) -> frozenset[JobId]:

@@ -29,7 +29,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.node.subscribers import Part
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import LinkMessage
 from protocols.errors import ProtocolError

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from meshd.core import Effect, Note
 from meshd.node.subscribers import Part
+from meshd.scheduler.jobs.identity import service_of
 from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
 from protocols.types import Instant
 from sim.engine.host import Host
@@ -81,5 +82,5 @@ def _check_single_turn(host: Host, service: Service) -> None:
     """
     own = [service.row.job, service.standby.job if service.standby else None]
     for name, job in host.running.scheduler.coordinator.store.jobs.items():
-        if not job.has_ended and name.rpartition(".")[0] == service.name:
+        if not job.has_ended and service_of(name, job.row.spec) == service.name:
             require(name in own, "two turns of a service never run at once", name, own)

@@ -14,6 +14,7 @@ from collections import Counter
 
 from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
@@ -137,7 +138,7 @@ class JobSurvival:
 
     def _check_results(self, view: JobView, log: JobLog) -> None:
         is_falsified = any(
-            view.job.partition("~")[0] == job.partition("~")[0] for job in self._recorder.falsified
+            parse_id(view.job).first == parse_id(job).first for job in self._recorder.falsified
         )
         unchecked = _unchecked(view) if is_falsified else set()
         taken = {taken for shard in view.row.spec.shards for taken in shard.takes}

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from meshd.scheduler.jobs.identity import untagged
+from meshd.scheduler.jobs.job_ids import untagged
 from sim.drivers import discrete_event
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh

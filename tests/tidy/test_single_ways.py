@@ -63,6 +63,10 @@ WAYS = {
         ("meshd/host/workers/child/onnx_runtime.py", "meshd/apps/serving/models/hub_access.py"),
         "disable_telemetry()",
     ),
+    r'partition\("~"\)': {"meshd/scheduler/jobs/job_ids.py": ""},
+    r"\b(V\d|JOBS_3) (not )?in (?!lacking)": dict.fromkeys(  # others ask Directory.supports
+        ("protocols/features.py", "meshd/daemon/sky_rules.py"), ""
+    ),
     r"fromisoformat|strptime": {"meshd/host/adapters/clock.py": ""},  # --epoch, read without NumPy
 }
 """What only these files may do, and what each must use for it."""

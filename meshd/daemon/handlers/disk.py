@@ -19,8 +19,7 @@ from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.lost_store import STORE
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER
 from meshd.host.workers.pool import COMPILED_FOLDER
-from meshd.scheduler.jobs.identity import is_task, untagged
-from protocols.children import CHILD_MARK
+from meshd.scheduler.jobs.job_ids import is_child, is_task, parse_id, untagged
 from protocols.types import Cid, JobId
 
 _ADVICE: dict[PartKind, str] = {
@@ -100,11 +99,11 @@ class DiskApi:
 
     def _results_purpose(self, attempt: JobId) -> _Purpose:
         """Return the purpose of an attempt's results. `meshd job rm` refuses managed jobs."""
-        if CHILD_MARK in attempt or is_task(attempt):
+        if is_child(attempt) or is_task(attempt):
             return _Purpose("job-results", attempt, "freed by the job that started it")
         if self._context.node.scheduler.sink.is_managed(attempt):
             return _Purpose("job-results", attempt, "kept as the state of its service")
-        return _Purpose("job-results", untagged(attempt.partition("~")[0]))
+        return _Purpose("job-results", untagged(parse_id(attempt).first))
 
 
 def _measure(home: Path, blobs: str, owners: Mapping[str, _Purpose]) -> list[DiskPart]:

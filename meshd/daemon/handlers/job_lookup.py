@@ -8,7 +8,8 @@ from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_ownership import describe_requester
 from meshd.scheduler.jobs.attempts import first_id
-from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void, untagged
+from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void
+from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError, NotFound
 from protocols.types import JobId, NodeId
@@ -78,7 +79,7 @@ def visible_id(context: DaemonContext, job: str) -> str:
     led = scheduler.coordinator.store.jobs.get(JobId(job))
     replica = scheduler.replicator.replicas.get(JobId(job))
     long_id = led.row.long_id if led else replica and replica.long_id
-    return long_id + "".join(job.partition("~")[1:]) if long_id else untagged(job)
+    return long_id + parse_id(job).attempt if long_id else untagged(job)
 
 
 def _all_origins(context: DaemonContext, job: JobId) -> dict[JobId, NodeId]:
@@ -101,7 +102,7 @@ def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> J
 
     def id_of(job: JobId) -> JobId:
         view = context.node.scheduler.find(job)
-        return given_id(view) if view else untagged(job.partition("~")[0])
+        return given_id(view) if view else untagged(parse_id(job).first)
 
     jobs = (job for job in known if prefix and job.startswith(prefix[:STEM_KEPT]))
     ids = {id_of(job) for job in jobs if is_visible(user_of_job(context, job))}

@@ -10,7 +10,8 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.scheduler.jobs.attempts import first_id
-from meshd.scheduler.jobs.identity import given_id, untagged
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.states import JobStatus, ResultRow
 from protocols.errors import MeshError
 from protocols.types import JobId
@@ -52,7 +53,7 @@ class JobRemovalApi:
         for name in sorted({*scheduler.names(), *scheduler.sink.by_job}):
             if not scheduler.sink.is_managed(name):
                 view = scheduler.find(name)
-                jobs.add(first_id(view) if view else JobId(name.partition("~")[0]))
+                jobs.add(first_id(view) if view else parse_id(name).first)
         covered = (job for job in jobs if is_visible(user_of_job(self._context, job)))
         return await self._remove(sorted(covered), force=False)
 

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
+from meshd.scheduler.jobs.job_ids import retry_id
 from meshd.scheduler.jobs.replicated_rows import without_backups
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.types import Instant, JobId, NodeId
@@ -34,7 +35,7 @@ def attempt_ids(job: JobId) -> Iterator[JobId]:
     if len(job) > _STEM_MAX:
         stem = job[: _STEM_MAX - 16] + hashlib.blake2b(job.encode(), digest_size=8).hexdigest()
     for number in range(2, ATTEMPTS_MAX + 1):
-        yield JobId(f"{stem}~{number}")
+        yield retry_id(stem, number)
 
 
 def first_id(view: JobView) -> JobId:

@@ -22,6 +22,7 @@ from meshd.core.refusals import refusal
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split
+from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
@@ -29,7 +30,6 @@ from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
 from protocols.children import (
-    CHILD_MARK,
     CHILD_PORT,
     LOG_CHUNKS_MAX,
     ChildReport,
@@ -128,7 +128,7 @@ class ChildHost:
     def delete_restored(self, now: Instant) -> list[Effect]:
         """Delete the children that were restored from disk, whose parents are unknown."""
         names = {*self._coordinator.names(), *self._sink.by_job}
-        orphans = sorted(name for name in names if CHILD_MARK in name)
+        orphans = sorted(filter(is_child, names))
         return [effect for name in orphans for effect in self._delete(name, now)]
 
     def on_message(
@@ -154,7 +154,7 @@ class ChildHost:
 
         Nothing would ever delete such a result again.
         """
-        if CHILD_MARK in ready.job and ready.job not in self.children:
+        if is_child(ready.job) and ready.job not in self.children:
             return []
         return self._sink.on_ready(source, ready, now)
 

@@ -8,18 +8,13 @@ Users see the id that they gave. A random id is its own identity.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from hashlib import blake2b
 
+from meshd.scheduler.jobs.job_ids import IdKind, parse_id, tagged_id, untagged
 from meshd.scheduler.jobs.states import JobView
+from protocols.jobspec import JobSpec
 from protocols.types import Instant, JobId, NodeId
-
-IDENTITY_MARK = "@"
-"""The character before the tag of an identity. No id that a user chooses contains it."""
-
-_TASK = re.compile(r"standing-[0-9a-f]{24}(-r[0-9]+)?")
-"""Pattern of the id of a job that runs a standing job's task: its id, and any number of the run."""
 
 WITHDRAWN = "withdrawn"
 """The code of a job that a strict submission withdrew, because too few guardians had it in time."""
@@ -33,9 +28,6 @@ STEM_KEPT = 16
 _STEM_MAX = 28
 """Maximum length of an identity before its mark, which leaves room for the number of an attempt."""
 
-_TAG = re.compile(rf"{IDENTITY_MARK}[0-9a-f]{{8}}")
-"""Pattern of the part of an identity that users do not see."""
-
 
 class IdentityIndex:
     """Finds the identities of an id among many names of jobs, without reading the others."""
@@ -44,12 +36,12 @@ class IdentityIndex:
         self._by_stem: dict[str, set[JobId]] = {}
 
     def add(self, name: JobId) -> None:
-        stem, mark, _ = name.partition(IDENTITY_MARK)
-        if mark:
-            self._by_stem.setdefault(stem, set()).add(name)
+        parsed = parse_id(name)
+        if parsed.tag:
+            self._by_stem.setdefault(parsed.stem, set()).add(name)
 
     def discard(self, name: JobId) -> None:
-        stem = name.partition(IDENTITY_MARK)[0]
+        stem = parse_id(name).stem
         names = self._by_stem.get(stem, set())
         names.discard(name)
         if not names:
@@ -63,7 +55,7 @@ class IdentityIndex:
 def identity_of(job: JobId, origin: NodeId, now: Instant) -> JobId:
     """Return the identity of the job that is submitted with the id `job` at `origin` at `now`."""
     tag = blake2b(f"{origin} {now}".encode(), digest_size=4).hexdigest()
-    return JobId(f"{stem_of(job)}{IDENTITY_MARK}{tag}")
+    return tagged_id(stem_of(job), tag)
 
 
 def stem_of(job: JobId) -> JobId:
@@ -76,13 +68,8 @@ def stem_of(job: JobId) -> JobId:
 
 def identities_among(job: JobId, names: Iterable[JobId]) -> list[JobId]:
     """Return the identities of the id `job` that occur in `names`, alone or with an attempt."""
-    prefix = stem_of(job) + IDENTITY_MARK
-    return sorted({JobId(name.partition("~")[0]) for name in names if name.startswith(prefix)})
-
-
-def untagged(name: str) -> JobId:
-    """Return an identity without its tag. This is the job's id, unless that is long."""
-    return JobId(_TAG.sub("", name)) if IDENTITY_MARK in name else JobId(name)
+    prefix = tagged_id(stem_of(job), "")
+    return sorted({parse_id(name).first for name in names if name.startswith(prefix)})
 
 
 def given_id(view: JobView) -> JobId:
@@ -107,11 +94,11 @@ def meant_by_id(views: list[JobView], me: NodeId) -> list[JobView]:
     return list({view.row.home: view for view in oldest_first}.values())
 
 
-def is_task(job: JobId) -> bool:
-    """Return whether a job's id has the form of one that runs a task of a standing job."""
-    return _TASK.fullmatch(job) is not None
+def service_of(job: JobId, spec: JobSpec) -> str | None:
+    """Return the name of the service of which a job is a turn, or None if it is not a turn.
 
-
-def is_turn(job: JobId, name: str) -> bool:
-    """Return whether the job with this identity and name has the form of a service's turn."""
-    return name == job and "." in job and job.rpartition(".")[2].isdigit()
+    A user's job from before ids had tags may have a turn's id, so it must also be built like one.
+    """
+    parsed = parse_id(job)
+    is_single = spec.guardians == len(spec.shards) == len(spec.placement.nodes) == 1
+    return parsed.stem if parsed.kind is IdKind.TURN and spec.name == job and is_single else None

@@ -22,7 +22,7 @@ from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.identity import IDENTITY_MARK
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog
 from meshd.scheduler.jobs.sink.sink import Sink
@@ -234,7 +234,7 @@ class JobRemovals:
         Other homes may have jobs with the same id, unless it has a tag. A retry's home is the node
         that started it, so one job can have several.
         """
-        if not views or IDENTITY_MARK in job:
+        if not views or parse_id(job).tag:
             return None
         return {view.row.home or self._me for view in views}
 

@@ -66,7 +66,7 @@ first leader's epochs are 1, 2, 3 and so on.
 
 
 class LedJob(Protocol):
-    """What the leading guardian needs to know of the job that its node coordinates."""
+    """A job that this node coordinates, as far as its leading guardian needs to know it."""
 
     @property
     def name(self) -> JobId:

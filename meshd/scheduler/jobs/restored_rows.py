@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from meshd.scheduler.jobs.attempts import RETRYABLE
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.identity import is_task, is_turn
+from meshd.scheduler.jobs.identity import service_of
+from meshd.scheduler.jobs.job_ids import is_child, is_task
 from meshd.scheduler.jobs.replicated_rows import job_row_from, shards_of
 from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
 from meshd.scheduler.jobs.states import (
@@ -38,7 +39,6 @@ from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
 from protocols.appended import shortened
 from protocols.bounds import Node_
-from protocols.children import CHILD_MARK
 from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
 RESTORED_ROW = "restored"
@@ -91,7 +91,8 @@ def restore_jobs(
         if row is None or not (job.led or row.home == me):
             continue
         is_open = not (has_ended or job.has_final_record)
-        if CHILD_MARK in name or (is_turn(name, row.spec.name) and _service_key(name) in rows):
+        service = service_of(name, row.spec)
+        if is_child(name) or (service is not None and SERVICE_ROW + service in rows):
             results = (f"{RESULT_ROW}{name}/{shard}" for shard in range(len(row.spec.shards)))
             changes |= {key: None for key in results if is_open and key in rows}
             continue
@@ -149,10 +150,6 @@ def _unknown_job(name: JobId, row: JobRow, shards: Sequence[ShardRow], now: Inst
         if shard.phase is Phase.DELIVERED:
             changes[shard_key(name, number)] = msgpack.encode(shortened(shard))
     return changes
-
-
-def _service_key(turn: JobId) -> str:
-    return SERVICE_ROW + turn.rpartition(".")[0]
 
 
 def _restore_services(rows: Mapping[str, bytes], now: Instant) -> Changes:

@@ -70,6 +70,7 @@ from meshd.scheduler.jobs.identity import (
     is_void,
     meant_by_id,
 )
+from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.removals import JobRemovals
@@ -230,7 +231,7 @@ class Scheduler:
             self.gaps,
             RouteRates(self._me, router),
             self.loads.forecast_end,
-            lambda node: router.directory.supports(node, abilities.TRAFFIC_COUNTS),
+            lambda node: router.directory.supports(node, abilities.RUN_REPORTS),
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -309,7 +310,7 @@ class Scheduler:
         is_mixed = any(node not in directory.suspects for node in earlier)
         # A node of an earlier release may still have the results of a removed job with this id.
         is_used = self.removals.awaited(job) or self.removals.was_removed(job, self._me)
-        is_free = self.find(job) is None and not is_used
+        is_free = self.find(job) is None and not is_used and parse_id(job).kind is IdKind.USER
         return job if is_mixed and is_free else identity_of(job, self._me, now)
 
     def durability(self, job: JobId) -> Durability | None:

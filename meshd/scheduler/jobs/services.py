@@ -40,7 +40,8 @@ from meshd.core import (
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.identity import is_turn
+from meshd.scheduler.jobs.identity import service_of
+from meshd.scheduler.jobs.job_ids import turn_id
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.placement.broker import NODES_MAX
@@ -339,9 +340,9 @@ class Services:
                 if row.job is not None:
                     self._jobs[row.job] = service
                 effects += [] if row.stopped else self._pin(row)
-        views = self._scheduler.coordinator.view()
-        for job in (view.job for view in views if is_turn(view.job, view.row.spec.name)):
-            known = self._services.get(job.rpartition(".")[0])
+        for view in self._scheduler.coordinator.view():
+            job = view.job
+            known = self._services.get(service_of(job, view.row.spec) or "")
             if known is not None and job not in (known.row.job, known.row.maker):
                 effects += [JobCancelled(job), JobForgotten(job)]
         return effects
@@ -467,7 +468,7 @@ class Services:
         """Build the job that runs one turn on `node`, with `requests` appended as arguments."""
         row = service.row
         runs = row.runs + 1
-        while self._scheduler.named(job := JobId(f"{service.name}.{runs}")):
+        while self._scheduler.named(job := turn_id(service.name, runs)):
             runs += 1  # A user has given this id to a job, which the turn must not hide.
         service.row = replace(row, runs=runs)
         self._jobs[job] = service

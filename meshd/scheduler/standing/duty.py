@@ -11,6 +11,7 @@ import msgspec
 from msgspec import msgpack
 
 from meshd.core import Persist
+from meshd.scheduler.jobs.job_ids import task_id
 from protocols.files import PublishedFile
 from protocols.standing import OUTCOMES_MAX, FileOutcome, StandingOrder
 from protocols.types import Cid, Instant, JobId, NodeId
@@ -153,7 +154,7 @@ class Duty:
     def task_id(self, me: NodeId, file: PublishedFile) -> JobId:
         """Return the id of this job's task for a file of the node `me`."""
         identity = msgpack.encode((*self.key, me, file.name, file.cid, file.published_at))
-        return JobId(f"standing-{blake2b(identity, digest_size=12).hexdigest()}")
+        return task_id(blake2b(identity, digest_size=12).digest())
 
     def is_unfinished(self, task: JobId) -> bool:
         return task in self.published and task not in self.urgent and task not in self.routine

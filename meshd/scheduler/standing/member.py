@@ -43,7 +43,7 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
 from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
 from meshd.scheduler.jobs.coordinator.store import persist_first
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by

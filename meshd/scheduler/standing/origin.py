@@ -38,7 +38,8 @@ from meshd.network.blobs.pins import PinSet
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.store import persist_first
-from meshd.scheduler.jobs.identity import identity_of, untagged
+from meshd.scheduler.jobs.identity import identity_of
+from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing.collection import Collection

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from meshd.core import Effect, FileRemoved, Persist
 from meshd.network.files.published import PublishedFiles
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.standing.duty import Duty
 from protocols.files import PublishedFile

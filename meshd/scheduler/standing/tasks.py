@@ -30,7 +30,7 @@ from meshd.core.storage import DAMAGED
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.published import REPAIR_WAIT_NS
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import is_task, parse_id, task_run_id
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.timing import FETCH_NS
@@ -81,9 +81,6 @@ ENDS = ("completed", "failed", "cancelled")
 _RUN_NUMBERS = 100_000
 """Number of runs of a task after which their ids repeat, since an id has 40 characters."""
 
-_RUN_MARK = "-r"
-"""The text between the id of a task and the number of its run, in the id of a repeated run."""
-
 
 class Tasks:
     """Takes the files of standing jobs through their runs to a stored result or an error."""
@@ -100,12 +97,12 @@ class Tasks:
     def restore(self, duty: Duty, rows: Iterable[TaskRow], now: Instant) -> list[Effect]:
         """Take up stored tasks, oldest first. The coordinator has resumed the running ones."""
         names = (each for each in self._scheduler.coordinator.names() if is_task(each))
-        jobs = {JobId(name.partition(_RUN_MARK)[0]): name for name in names}
+        jobs = {parse_id(name).stem: name for name in names}
         effects: list[Effect] = []
         for row in sorted(rows, key=lambda row: row.outcome.published_at):
             task = row.outcome
             job = jobs.get(task.task)
-            begun = 0 if job is None else 1 + int(job.partition(_RUN_MARK)[2] or 0)
+            begun = 0 if job is None else 1 + parse_id(job).run
             duty.starts[task.task] = max(row.starts, begun)
             duty.add_task(task)
             effects += self._restore_task(duty, task, job, now)
@@ -162,7 +159,7 @@ class Tasks:
                 effects.append(duty.persist_task(task))
             # Late reports of an aborted run must not count for the next, which so has its own id.
             runs = duty.starts[name] % _RUN_NUMBERS
-            job = JobId(f"{name}{_RUN_MARK}{runs}") if runs else name
+            job = task_run_id(name, runs)
             duty.starts[name] += 1
             duty.running[job] = task
             spec = _job_for(order.spec, task, self._me)

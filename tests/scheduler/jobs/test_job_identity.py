@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.attempts import attempt_ids
-from meshd.scheduler.jobs.identity import given_id, identities_among, identity_of
+from meshd.scheduler.jobs.identity import given_id, identities_among, identity_of, service_of
+from meshd.scheduler.jobs.job_ids import IdKind, child_id, parse_id, task_id, task_run_id, turn_id
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND, JobId, NodeId
 from sim.engine.modelled_shards import expected_outputs
@@ -87,3 +90,37 @@ def test_jobs_with_one_bare_id_that_were_accepted_in_a_partition_both_finish():
     for name, spec in specs.items():
         assert status_at(world, name, job) is JobStatus.COMPLETED
         assert [world.node(name).scheduler.sink.result(job, 0)] == list(expected_outputs(spec))
+
+
+TASK = task_id(bytes(12))
+
+
+@pytest.mark.parametrize(
+    ("job", "kind", "first", "stem", "run"),
+    [
+        ("nightly@3f9a01c2~2", IdKind.USER, "nightly@3f9a01c2", "nightly", 0),
+        ("report.7@3f9a01c2", IdKind.USER, "report.7@3f9a01c2", "report.7", 0),
+        ("report.7~2", IdKind.USER, "report.7", "report.7", 0),
+        ("report.\u00b2", IdKind.USER, "report.\u00b2", "report.\u00b2", 0),
+        (turn_id("v1.2", 7), IdKind.TURN, "v1.2.7", "v1.2", 7),
+        (task_run_id(TASK, 3), IdKind.TASK, f"{TASK}-r3", TASK, 3),
+    ],
+)
+def test_an_id_is_parsed_into_the_parts_from_which_it_was_built(job, kind, first, stem, run):
+    parsed = parse_id(job)
+    assert (parsed.kind, parsed.first, parsed.stem, parsed.run) == (kind, first, stem, run)
+
+
+def test_the_child_of_a_retry_is_not_an_attempt_at_its_parent():
+    child = child_id(JobId("nightly~2"), 5)
+    assert (parse_id(child).kind, parse_id(child).first) == (IdKind.CHILD, child)
+
+
+def test_a_chosen_id_is_never_that_of_a_turn_or_task_even_beside_nodes_without_tags(monkeypatch):
+    world = full_mesh()
+    monkeypatch.setattr(Directory, "lacking", lambda self, ability: [world.host("b").id])
+    scheduler = world.node("a").scheduler
+    assert scheduler.identity_for(JobId("nightly"), world.now) == "nightly"
+    for job in (JobId("report.7"), TASK):
+        assert parse_id(scheduler.identity_for(job, world.now)).kind is IdKind.USER
+    assert service_of(JobId("report.7"), replace(spec_of(world, "a"), name="report.7")) is None

@@ -21,15 +21,12 @@ from meshd.scheduler.placement.holders import record_offer
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, PlacementRequest, shards_at_once
 from meshd.scheduler.placement.transfer_cost import TransferCosts
-from protocols.features import SHARD_BATCHES
+from protocols.abilities import RECEIPT_BATCHES
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import Instant, NodeId
 
 BATCHED_SHARDS_MIN = 65
 """Minimum number of shards for a job to be batched. A smaller job needs only one auction."""
-
-_FEATURES = frozenset([SHARD_BATCHES])
-"""The protocol features that a node must advertise to take part in batching."""
 
 
 def is_tiny(job: ActiveJob) -> bool:
@@ -93,7 +90,7 @@ class ShardBatcher:
             job.on_batch(each.node, size)
             room = min(
                 2 * size - job.unfinished[each.node],
-                size if accepts_batches(self.router, each.node) else 1,
+                size if self.router.directory.supports(each.node, RECEIPT_BATCHES) else 1,
             )
             free = (
                 number

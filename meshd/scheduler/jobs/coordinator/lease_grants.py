@@ -36,7 +36,7 @@ from meshd.scheduler.jobs.coordinator.publishing import Publishing
 from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.identity import is_task
+from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement import holders

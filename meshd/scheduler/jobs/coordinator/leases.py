@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.coordinator import offers, setbacks, stages, verificat
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from protocols import abilities
@@ -437,7 +438,7 @@ class Leases(LeaseGrants):
         """
         if not self._router.directory.supports(job.sink, abilities.RESULT_PROGRESS):
             return None
-        is_traceable = job.row.retry_of in (None, job.name.partition("~")[0])
+        is_traceable = job.row.retry_of in (None, parse_id(job.name).first)
         return job.stored if job.stored and is_traceable else None
 
     def deliver(self, job: ActiveJob, shard: int, result: ShardRow, now: Instant) -> list[Effect]:

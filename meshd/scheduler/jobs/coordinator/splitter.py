@@ -28,7 +28,7 @@ from meshd.scheduler.jobs.coordinator.split import (
 )
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.identity import untagged
+from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
 from meshd.scheduler.jobs.states import IDLE, Phase
 from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
@@ -37,7 +37,6 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
 from protocols.children import (
     CHILD_BYTES_MAX,
-    CHILD_MARK,
     CHILD_PORT,
     OUTCOMES_MAX,
     ChildReport,
@@ -50,7 +49,7 @@ from protocols.features import features_of
 from protocols.forward import addressed_site, site_address
 from protocols.job import ResultStored
 from protocols.reservations import reservations_of, without_reservations
-from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.types import SECOND, Instant, NodeId
 
 CHILDREN_MIN = 4
 """Number of children that any divisible job may run at a time."""
@@ -112,7 +111,7 @@ class Splitter:
             return True
         spec = job.row.spec
         is_large = len(spec.shards) > CHILD_SHARDS_MAX and not job.staged
-        if CHILD_MARK in job.name or not (is_large or _is_stranded(job)) or not can_split(spec):
+        if is_child(job.name) or not (is_large or _is_stranded(job)) or not can_split(spec):
             return False
         if job.staged and len(msgspec.msgpack.encode(spec)) > CHILD_BYTES_MAX:
             return False
@@ -205,7 +204,7 @@ class Splitter:
             if shard in job.waiting:
                 job.lease(shard, host)
                 epochs[shard] = job.shards[shard].epoch
-        name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
+        name = child_id(job.name, self._rng.getrandbits(64))
         poll_at = now + self._pace.stretch(POLL_NS)
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
         start = StartChild(name, spec, job.row.user, reservations_of(job.row.spec))

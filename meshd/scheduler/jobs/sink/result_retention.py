@@ -12,6 +12,7 @@ from meshd.core import Effect, Note, Persist
 from meshd.core.storage import Retention
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.identity import identities_among
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, JobId
 
@@ -150,9 +151,9 @@ class ResultRetention:
 
     def _on_change(self, attempt: JobId) -> None:
         """Stop counting a job whose results have changed, and look at it again in a moment."""
-        if self._sink.is_managed(attempt):  # A child's id may begin with its parent's and "~".
+        if self._sink.is_managed(attempt):
             return
-        job = JobId(attempt.partition("~")[0])
+        job = parse_id(attempt).first
         self._own.discard(job)
         self._foreign.discard(job)
         self._unsettled.set(job, self._steady_now + SECOND)

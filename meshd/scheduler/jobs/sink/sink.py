@@ -11,14 +11,16 @@ from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJo
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, first_id
-from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, is_task, is_turn, stem_of
+from meshd.scheduler.jobs.identity import (
+    IdentityIndex,
+)
+from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import RESULT_ROW, JobView, Phase, ResultRow, result_rows
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
 from protocols.bounds import DEADLINE_S_MAX
-from protocols.children import CHILD_MARK
 from protocols.job import (
     RESULTS_LOST,
     URGENT_PRIORITY,
@@ -81,8 +83,7 @@ class Sink:
         self._messenger = JobMessenger(me, "s", pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
-        self._by_stem: dict[str, set[JobId]] = {}
-        """The jobs in `by_job` that have an identity, by the part of it before the mark."""
+        self._identities = IdentityIndex()
         self.expected: dict[tuple[JobId, int], tuple[NodeId, ResultReady]] = {}
         """The results being fetched, by (job, shard), each with its coordinator and
         announcement.
@@ -127,8 +128,11 @@ class Sink:
 
     def is_managed(self, job: JobId) -> bool:
         """Return whether a service, standing job or parent job takes and deletes the results."""
-        row = next(iter(self.by_job.get(job, {}).values()), None)
-        return (row is not None and is_turn(job, row.name)) or CHILD_MARK in job or is_task(job)
+        kind = parse_id(job).kind
+        if kind is IdKind.TURN:
+            rows = self.by_job.get(job, {}).values()
+            return any(row.name == job and row.shards == 1 for row in rows)
+        return kind is not IdKind.USER
 
     def has_ended(self, job: JobId, now: Instant) -> bool:
         """Return whether a job with results here is known to have ended, or must have by now."""
@@ -142,7 +146,7 @@ class Sink:
 
     def origins(self, job: JobId) -> dict[JobId, NodeId]:
         """Return the origin of each job with the id `job` that has results here, by identity."""
-        names = (job, *identities_among(job, self._by_stem.get(stem_of(job), ())))
+        names = (job, *self._identities.of(job))
         rows = {name: next(iter(self._first_results(name).values()), None) for name in names}
         return {name: row.scheduler for name, row in rows.items() if row is not None}
 
@@ -236,8 +240,8 @@ class Sink:
 
     def _count_results(self, job: JobId) -> int:
         """Return the number of sound results of an attempt at a job, and of the other attempts."""
-        first, is_retry, _ = job.partition("~")
-        names = [*attempt_ids(JobId(first))] if is_retry and CHILD_MARK not in job else [job]
+        parsed = parse_id(job)
+        names = [*attempt_ids(parsed.first)] if parsed.attempt else [job]
         damaged = sum(key[0] in names and self.is_damaged(self.rows[key]) for key in self._damaged)
         return sum(len(self.by_job.get(name, ())) for name in names) - damaged
 
@@ -281,11 +285,7 @@ class Sink:
         if len(self.by_job[job]) == 1:
             self.on_change(job)
             del self.by_job[job]
-            stem, mark, _ = job.partition(IDENTITY_MARK)
-            if mark:
-                self._by_stem[stem].remove(job)
-                if not self._by_stem[stem]:
-                    del self._by_stem[stem]
+            self._identities.discard(job)
         else:
             del self.by_job[job][shard]
         self._damaged.pop(key, None)
@@ -318,7 +318,7 @@ class Sink:
         for job in sorted(stored_at, key=lambda job: (job in own, stored_at[job], job)):
             if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
                 break
-            is_needed = job.partition("~")[0] == arriving.partition("~")[0]
+            is_needed = parse_id(job).first == parse_id(arriving).first
             if not is_needed and not self.is_managed(job) and self.has_ended(job, now):
                 effects += self.forget(job)
                 jobs += 1
@@ -366,9 +366,7 @@ class Sink:
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
-        stem, mark, _ = job.partition(IDENTITY_MARK)
-        if mark:
-            self._by_stem.setdefault(stem, set()).add(job)
+        self._identities.add(job)
 
     def _stored(
         self, scheduler: NodeId, ready: ResultReady, row: ResultRow, now: Instant
