@@ -93,6 +93,8 @@ from meshd.core.files import (
     OriginalsChanged,
 )
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
+from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
+from meshd.core.holds import OwnerKind as OwnerKind
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.signals import (
@@ -179,6 +181,9 @@ Event: TypeAlias = (
     | BlobOpened
     | PieceWritten
     | BlobKept
+    | BlobsHeld
+    | HoldsChanged
+    | RunReleased
     | BlobRejected
     | ProblemsFound
     | ProblemOccurred
@@ -212,6 +217,7 @@ Effect: TypeAlias = (
     | ReadBlob
     | WriteBlob
     | ReleaseBlob
+    | RunReleased
     | ReportJob
     | Note
     | ElementsReceived

@@ -12,6 +12,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import UNSET, UnsetType
 
+from meshd.core.holds import OwnerKind
 from protocols import LinkMessage
 from protocols.certificate import Revocations
 from protocols.priority import Priority
@@ -253,7 +254,8 @@ class OutagesChanged:
 class BlobWanted:
     """A request to download a blob from the node `source`, unless it is already stored locally.
 
-    The outcome is `BlobStored` or `BlobFailed`. The blob stays pinned until `BlobUnwanted`.
+    The outcome is `BlobStored` or `BlobFailed`. A request keeps no blob: it is ignored unless an
+    owner of the kind `owner` holds the blob, and the download ends when nobody does.
     """
 
     cid: Cid
@@ -270,7 +272,9 @@ class BlobWanted:
     fallbacks: tuple[NodeId, ...] = ()
     """Nodes that keep backup copies. They are asked if the others fail, or are far slower."""
     repairs: bool | UnsetType = UNSET
-    """True to add no reference, and to fetch the blob only for those that it had when damaged."""
+    """True to fetch the blob only if it is lost, whoever holds it."""
+    owner: OwnerKind = OwnerKind.UNNAMED
+    """The kind of owner that asks. An unnamed request is itself a hold, until `BlobUnwanted`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from meshd.core import (
     Effect,
     Event,
     FilePublished,
+    HoldsChanged,
     Machine,
     MessageReceived,
     ModelsChanged,
@@ -398,6 +399,8 @@ class Node:
             effects = moves + self._deliver(replace(event, rows=rows), now)
         else:
             effects = self._deliver(event, now)
+        while self.blobs.holds.changed and self._subscribers[HoldsChanged]:
+            effects += self._deliver(HoldsChanged(), now)
         if self.trust.policy is not self.config.trust:  # The certificate has been renewed.
             self.config = replace(self.config, trust=self.trust.policy)
             effects += [] if type(event) is Started else self._announce(now)

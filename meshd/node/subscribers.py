@@ -18,6 +18,7 @@ from meshd.core import (
     BlobOpened,
     BlobPushed,
     BlobRejected,
+    BlobsHeld,
     BlobStored,
     BlobUnwanted,
     BlobWanted,
@@ -32,6 +33,7 @@ from meshd.core import (
     FileRemoved,
     FilesWanted,
     FrameReceived,
+    HoldsChanged,
     JobCancelled,
     JobForgotten,
     JobRetried,
@@ -73,6 +75,7 @@ from meshd.core import (
     RollCallModelled,
     RosterLoaded,
     RoutesChanged,
+    RunReleased,
     ServiceEnded,
     ServiceRequested,
     ServiceWanted,
@@ -131,7 +134,16 @@ _Subscribers: TypeAlias = dict[type, tuple[Part, ...]]
 
 _HEALTH_EVENTS = (
     *(Started, StoreChanged, ProblemsFound, ProblemOccurred, ProblemNoted),
-    *(BlobStored, BlobUnwanted, BlobDamaged, ReportJob, LinkReady, LinkLost, ClockMeasured),
+    *(
+        BlobStored,
+        HoldsChanged,
+        BlobUnwanted,
+        BlobDamaged,
+        ReportJob,
+        LinkReady,
+        LinkLost,
+        ClockMeasured,
+    ),
     *(StatementAccepted, PayloadArrived, TrustRevoked, NodeForgotten),
 )
 """The events that `Health` receives, after all machines whose state it reads."""
@@ -287,6 +299,7 @@ def _transport_subscribers() -> _Subscribers:
         **dict.fromkeys((LetterPosted, LetterTaken), (Part.LETTERS,)),
         **dict.fromkeys((BlobOpened, PieceWritten, BlobRejected, BlobKept), (Part.BLOBS,)),
         **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (Part.BLOBS,)),
+        **dict.fromkeys((BlobsHeld, HoldsChanged), (Part.BLOBS,)),
         BlobStored: (Part.BLOBS, Part.SCHEDULER),
         BlobFailed: (Part.SCHEDULER,),
         BlobDamaged: (
@@ -304,6 +317,7 @@ def _work_subscribers() -> _Subscribers:
         **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (Part.SERVICES,)),
         ReportJob: (Part.SERVICES,),
         ShardFinished: (Part.BLOBS, Part.PUBLICATIONS, Part.SCHEDULER),
+        RunReleased: (Part.PUBLICATIONS,),
         ShardCheckpointed: (Part.BLOBS, Part.SCHEDULER),
         **dict.fromkeys((ShardLogged, ReplicaLoadChanged), (Part.SCHEDULER,)),
     }

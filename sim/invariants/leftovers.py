@@ -125,7 +125,8 @@ class Leftovers:
         wanted.update({each.listed.cid for each in node.sky.held()})
         for service in node.services.view():
             wanted.update(() if service.row.stopped else service.row.spec.cids)
-        for cid, count in sorted({**node.blobs.pins.lost, **node.blobs.pins.counts}.items()):
+        for cid in sorted({*node.blobs.pins, *node.blobs.holds.owners}):
+            count = node.blobs.pins.count(cid)
             is_counted = count == wanted[cid] or cid in host.model_blobs
             # The nodes of a job that cannot end keep its blobs until it expires.
             is_fine = is_counted or waive(

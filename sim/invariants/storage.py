@@ -118,7 +118,7 @@ class StoreLimits(Invariant):
 
     def _on_evicted(self, host: Host, observer: Callable[[Cid], None], cid: Cid) -> None:
         self.reached["a released blob was evicted"] += 1
-        pins = host.node.blobs.pins.counts.get(cid, 0) if host.node else 0
+        pins = host.node.blobs.pins.count(cid) if host.node and cid in host.node.blobs.pins else 0
         is_pinned = pins > 0 or host.blobs.is_pinned(cid)
         require(not is_pinned, "a store never evicts a pinned blob", host.name, cid, pins)
         observer(cid)

@@ -8,7 +8,7 @@ from meshd.core import BlobUnwanted, Persist, ReportJob
 from meshd.network.blobs import fetch as fetching
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.pins import PinSet
+from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator import coordinator as coordinating
 from meshd.scheduler.jobs.coordinator import leases as leasing
 from meshd.scheduler.jobs.coordinator import stages, verification
@@ -128,14 +128,15 @@ def ending_job_goes_on(original):
     return begin_ending
 
 
-@mutant("a blob is released with the first of its pins", PinSet, "unpin")
+@mutant("a blob is released with the first of its pins", Holds, "release")
 def blob_released_too_early(original):
-    def unwant(self, cid):
-        if cid in self._pins:
-            self._pins[cid] = 1
-        return original(self, cid)
+    def release(self, kind, key):
+        for cid in self.of_kind(kind).get(key, ()):
+            for other in list(self.owners[cid]):
+                for each in self.keys(other, cid):
+                    self.declare(other, each, [c for c in self.of_kind(other)[each] if c != cid])
 
-    return unwant
+    return release
 
 
 @mutant("a node keeps the files of shards that have ended", ShardRunner, "_drop")

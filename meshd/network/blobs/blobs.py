@@ -12,13 +12,16 @@ from meshd.core import (
     BlobOpened,
     BlobPushed,
     BlobRejected,
+    BlobsHeld,
     BlobStored,
     BlobUnwanted,
     BlobWanted,
     CloseBlob,
     Effect,
     Event,
+    HoldsChanged,
     OpenBlob,
+    OwnerKind,
     PayloadAccepted,
     PayloadArrived,
     PayloadLost,
@@ -100,6 +103,7 @@ class Blobs:
         self._server = BlobServer(me, router)
         self._rates = RouteRates(me, router)
         self.pins = PinSet(router.steady)
+        self.holds = self.pins.holds
         self._fetches: dict[Cid, BlobFetch] = {}
         self._running: dict[Cid, BlobFetch] = {}
         """The fetches that have timers: those that their source has chosen, and pushed blobs."""
@@ -185,15 +189,13 @@ class Blobs:
                 return self._on_routes_changed(now)
             case BlobOpened() | PieceWritten() | BlobStored() | BlobRejected():
                 return self._on_disk_event(event, now)
-            case BlobUnwanted(cid=cid):
-                return self._unwant(cid, now)
+            case BlobUnwanted() | BlobsHeld() | BlobKept() | HoldsChanged():
+                return self._on_holds(event, now)
             case BlobDamaged(cid=cid):
                 return self.repairs.on_damaged(cid, now)
             case BlobPushed(cid=cid, node=node):
                 here = cid in self.pins and node != self._me
                 return self._server.push(cid, node, now) if here else []
-            case BlobKept(cid=cid, kept=kept):
-                return self.pins.keep(cid, now) if kept else self.pins.stop_keeping(cid)
             case ShardFinished() | ShardCheckpointed():
                 return self._on_made(event, now)
             case Started():
@@ -217,8 +219,11 @@ class Blobs:
         cid = wanted.cid
         if wanted.repairs and cid not in self.pins.lost:
             return []
+        counts = wanted.owner is OwnerKind.UNNAMED and not wanted.repairs
+        if not (counts or wanted.repairs or wanted.owner in self.holds.owners.get(cid, ())):
+            return []
         if cid in self.pins:
-            self.pins.put(cid, 1, now)
+            self.pins.put(cid, counts, now)
             return [BlobStored(cid, 0)]
         pace = self._router.pace
         patience_ns = max(wanted.lifetime_ns, pace.stretch(STALL_NS) - STALL_NS)
@@ -233,14 +238,14 @@ class Blobs:
         if len(self._fetches) >= FETCHES_MAX or source is None:
             return [BlobFailed(cid, "fetches-full")]
         fetch = BlobFetch(cid, source, choice, patience_ns, wanted.priority, pace)
-        fetch.wants = int(not wanted.repairs)
+        fetch.wants = int(counts)
         self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
 
     def _is_wanted(self, fetch: BlobFetch) -> bool:
-        return fetch.wants > 0 or fetch.cid in self.pins.lost
+        return fetch.wants > 0 or fetch.cid in self.holds
 
     def _has_room_for(self, source: NodeId) -> bool:
         return source in self._sources or len(self._sources) < SOURCES_MAX
@@ -254,7 +259,7 @@ class Blobs:
         its present source has not answered, because that may have died. It does not leave a source
         in contact for a fallback, which that source may be about to refer to this node.
         """
-        fetch.wants += not wanted.repairs
+        fetch.wants += wanted.owner is OwnerKind.UNNAMED and not wanted.repairs
         self._unwanted.pop(fetch.cid, None)
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
@@ -304,15 +309,25 @@ class Blobs:
         if is_queued:
             self._enqueue(fetch, now, is_first=fetch.cid in self._running)
 
-    def _unwant(self, cid: Cid, now: Instant) -> list[Effect]:
+    def _on_holds(self, event: Event, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        match event:
+            case BlobUnwanted(cid=cid):
+                if cid in self._fetches and self._fetches[cid].wants:
+                    self._fetches[cid].wants -= 1
+                else:
+                    self.pins.drop_unnamed(cid)
+                return [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+            case BlobKept(cid=cid, kept=kept):
+                effects = self.pins.keep(cid, is_kept=kept)
+        for cid in self.holds.changed:
+            effects += [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+        self.holds.changed.clear()
+        return effects
+
+    def _end_unwanted(self, cid: Cid, now: Instant) -> list[Effect]:
         fetch = self._fetches.get(cid)
-        if fetch is None:
-            return self.pins.unpin(cid)
-        # References have no names. Should the fetch fail, one too many is the safer error.
-        if not fetch.wants:
-            self.pins.unpin(cid)
-        fetch.wants = max(0, fetch.wants - 1)
-        if self._is_wanted(fetch):
+        if fetch is None or self._is_wanted(fetch):
             return []
         if fetch.received_bytes > CHUNK_BYTES_MAX and now < fetch.awaited_until:
             self._unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.

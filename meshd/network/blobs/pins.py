@@ -1,14 +1,15 @@
-"""Reference counting for stored blobs. A reference is called a pin."""
+"""The stored blobs that are pinned, which means that the store may not evict them."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 
-from meshd.core import Effect, Note, OpenBlob, Persist, ReleaseBlob, Started
+from meshd.core import Effect, Note, OpenBlob, OwnerKind, Persist, ReleaseBlob, Started
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
+from meshd.network.blobs.holds import Holds
 from meshd.routing.steady_clock import SteadyClock
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 
@@ -16,7 +17,7 @@ KEPT_MAX = 1_024
 """Maximum number of blobs that users may pin permanently with `meshd blob keep`."""
 
 IDLE_NS = 600 * SECOND
-"""Grace period after which a blob that nothing has pinned is released for eviction.
+"""Grace period after which a blob that nothing has held is released for eviction.
 
 It starts when the blob is stored or the daemon restarts.
 """
@@ -42,46 +43,62 @@ class _Provenance:
 
 
 class PinSet:
-    """The reference (pin) counts of all fully stored blobs. Removing the last pin
-    releases a blob.
-
-    The references to a damaged blob stay counted, and pin it again if it is stored anew.
+    """The completely stored blobs. Each stays pinned while it is held, or for a grace period.
 
     Attributes:
+        holds: The owners of the blobs.
         size_bytes: The disk space of the stored blobs whose sizes are known.
         damaged_count: The number of blobs that were found damaged since the node started.
     """
 
     def __init__(self, steady: SteadyClock | None = None) -> None:
         self._steady = steady or SteadyClock()
-        self._pins: dict[Cid, int] = {}
-        """The pin count of every fully stored blob."""
-        self._user_pins: dict[Cid, None] = {}
-        """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
+        self._pins: dict[Cid, None] = {}
+        self.holds = Holds(self._pins)
         self._idle_until: OrderedDict[Cid, Instant] = OrderedDict()
-        """The steady time at which each blob without pins will be released, in ascending order."""
+        """The steady time at which each blob without an owner will be released, earliest first."""
         self._evictable: dict[Cid, None] = {}
         """The blobs that had been released before the start, until the first timer after it."""
         self._started_at: Instant = 0
         self._sizes: dict[Cid, int] = {}
         self.size_bytes = 0
         self._provenance: dict[Cid, _Provenance] = {}
-        self._lost: dict[Cid, int] = {}
-        """The pin count of each damaged blob that is still referenced, without the user's pin."""
         self.damaged_count = 0
 
     def __contains__(self, cid: object) -> bool:
         return cid in self._pins
 
+    def __iter__(self) -> Iterator[Cid]:
+        return iter(self._pins)
+
     @property
     def idle(self) -> int:
-        """The number of stored blobs that nothing has pinned yet."""
+        """The number of stored blobs that nothing has held yet."""
         return len(self._idle_until)
 
     @property
     def counts(self) -> Mapping[Cid, int]:
         """A map from every fully stored blob to its pin count."""
-        return self._pins
+        return {cid: self.count(cid) for cid in self._pins}
+
+    def count(self, cid: Cid) -> int:
+        return sum(map(len, self.holds.owners.get(cid, {}).values()))
+
+    def add_unnamed(self, cid: Cid) -> None:
+        """Count a reference that has no owner."""
+        count = len(self.holds.owners.get(cid, {}).get(OwnerKind.UNNAMED, ()))
+        self.holds.declare(OwnerKind.UNNAMED, (cid, count), [cid])
+        self._idle_until.pop(cid, None)
+
+    def drop_unnamed(self, cid: Cid) -> None:
+        """Drop a reference that has no owner."""
+        count = len(self.holds.owners.get(cid, {}).get(OwnerKind.UNNAMED, ()))
+        self.holds.release(OwnerKind.UNNAMED, (cid, count - 1))
+
+    def add_lost(self, cid: Cid) -> None:
+        """Count a stored row's reference to a blob that was lost before the node started."""
+        self.add_unnamed(cid)
+        self.holds.lost.add(cid)
 
     @property
     def sizes(self) -> Mapping[Cid, int]:
@@ -100,20 +117,17 @@ class PinSet:
             self.size_bytes -= footprint(size)
 
     @property
-    def lost(self) -> Mapping[Cid, int]:
-        """The damaged blobs that are referenced and not repaired, with their references.
-
-        The count of a blob that only a user keeps is 0.
-        """
-        return self._lost
+    def lost(self) -> Set[Cid]:
+        """The held blobs that have been damaged or have vanished, and are not repaired."""
+        return self.holds.lost
 
     @property
     def kept_count(self) -> int:
-        return len(self._user_pins)
+        return len(self.holds.of_kind(OwnerKind.KEPT))
 
     def kept(self) -> tuple[Cid, ...]:
         """Return the sorted CIDs of the blobs that a user has asked to keep."""
-        return tuple(sorted(self._user_pins))
+        return tuple(sorted(self.holds.of_kind(OwnerKind.KEPT)))
 
     def take_byte_hops(self, cid: Cid) -> int:
         """Return and clear the cost of fetching a blob, in bytes times links crossed; 0 if none."""
@@ -124,9 +138,10 @@ class PinSet:
 
     def restore(self, started: Started, now: Instant) -> None:
         rows = [key for key, _ in started.rows if key.startswith(KEPT_ROW)]
-        self._user_pins = {Cid(key[len(KEPT_ROW) :]): None for key in rows}
-        self._pins = {cid: int(cid in self._user_pins) for cid in started.blobs}
-        idle = (cid for cid, wants in self._pins.items() if not wants)
+        for cid in (Cid(key.removeprefix(KEPT_ROW)) for key in rows):
+            self.holds.declare(OwnerKind.KEPT, cid, [cid])
+        self._pins.update(dict.fromkeys(started.blobs))
+        idle = (cid for cid in self._pins if cid not in self.holds)
         self._idle_until = OrderedDict.fromkeys(idle, self._steady.read(now) + IDLE_NS)
         self._evictable = dict.fromkeys(started.released or ())
         self._started_at = now
@@ -134,14 +149,13 @@ class PinSet:
             self.set_size(cid, size)
 
     def put(self, cid: Cid, wants: int, now: Instant) -> None:
-        """Record that a blob is fully stored, and add `wants` pins to it.
-
-        A blob that is left with no pins is released after `IDLE_NS`.
-        """
-        fresh = cid not in self._pins and cid in self._user_pins
-        self._pins[cid] = self._pins.get(cid, 0) + fresh + wants + self._lost.pop(cid, 0)
+        """Record that a blob is stored. Unless it gets an owner, it is released after `IDLE_NS`."""
+        for _ in range(wants):
+            self.add_unnamed(cid)
+        self._pins[cid] = None
+        self.holds.lost.discard(cid)
         self._idle_until.pop(cid, None)
-        if not self._pins[cid]:
+        if cid not in self.holds.owners:
             self._evictable.pop(cid, None)  # It has been stored anew.
             self._begin_idling(cid, self._steady.read(now) + IDLE_NS)
 
@@ -156,40 +170,36 @@ class PinSet:
         known.source = source
         known.byte_hops = byte_hops
 
-    def unpin(self, cid: Cid) -> list[Effect]:
-        """Remove one pin from a blob, and release the blob if none remain."""
-        if cid in self._lost:
-            self._lost[cid] = max(0, self._lost[cid] - 1)
-            return self._release_if_forgotten(cid)
-        if cid not in self._pins:  # the blob is not fully stored yet
-            return []
-        self._pins[cid] -= 1
-        return [] if self._pins[cid] > 0 else self._release(cid)
+    def settle(self, cid: Cid) -> list[Effect]:
+        """End the grace period of a blob whose owners have changed, and release it if unheld."""
+        if cid in self.holds.owners:
+            self._idle_until.pop(cid, None)
+        elif cid in self._pins or cid in self.holds.lost:
+            self._forget(cid)
+            return [ReleaseBlob(cid)]
+        return []
 
     def on_damaged(self, cid: Cid) -> list[Effect]:
         """Record that the store has deleted a damaged blob, and report that once."""
-        if cid in self._lost:
+        if cid in self.holds.lost:
             return []
         self.damaged_count += 1
         note = Note(DAMAGED, {"cid": cid})
         if cid not in self._pins:
             return [note]
-        self._lost[cid] = self._pins.pop(cid) - (cid in self._user_pins)
+        del self._pins[cid]
+        self.holds.lost.add(cid)
         self._forget_size(cid)
         self._provenance.setdefault(cid, _Provenance()).was_damaged = True
-        return [note, *self._release_if_forgotten(cid)]
-
-    def add_lost(self, cid: Cid) -> None:
-        """Count a stored row's reference to a blob that was lost before the node started."""
-        self._lost[cid] = self._lost.get(cid, 0) + 1
+        return [note, *self.settle(cid)]
 
     def was_damaged(self, cid: Cid) -> bool:
-        """Return whether a referenced blob has been damaged, even if it has been repaired since."""
+        """Return whether a held blob has been damaged, even if it has been repaired since."""
         return cid in self._provenance and self._provenance[cid].was_damaged
 
     def begin_repair(self, cid: Cid, now: Instant) -> bool:
         """Return whether a damaged blob is still needed and was not repaired a short time ago."""
-        if cid not in self._lost:
+        if cid not in self.holds.lost:
             return False
         known = self._provenance.setdefault(cid, _Provenance())
         steady = self._steady.read(now)
@@ -202,23 +212,14 @@ class PinSet:
         """Return the node from which a blob was fetched in this run, if any."""
         return self._provenance[cid].source if cid in self._provenance else None
 
-    def keep(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Pin a blob persistently on behalf of a user, even if the blob is not stored here yet."""
-        if cid in self._user_pins:
+    def keep(self, cid: Cid, *, is_kept: bool) -> list[Effect]:
+        """Begin or end a user's persistent hold on a blob, which need not be stored here yet."""
+        if is_kept == (cid in self.holds.of_kind(OwnerKind.KEPT)):
             return []
-        if len(self._user_pins) >= KEPT_MAX:
+        if is_kept and self.kept_count >= KEPT_MAX:
             return [Note("kept-full", {"cid": cid, "max": KEPT_MAX})]
-        if cid in self._pins:
-            self.put(cid, 1, now)
-        self._user_pins[cid] = None
-        return [Persist(KEPT_ROW + cid, b"")]
-
-    def stop_keeping(self, cid: Cid) -> list[Effect]:
-        if cid not in self._user_pins:
-            return []
-        del self._user_pins[cid]
-        released = self._release_if_forgotten(cid) if cid in self._lost else self.unpin(cid)
-        return [Persist(KEPT_ROW + cid, None), *released]
+        self.holds.declare(OwnerKind.KEPT, cid, [cid] if is_kept else [])
+        return [Persist(KEPT_ROW + cid, b"" if is_kept else None)]
 
     def next_deadline(self) -> Instant | None:
         if self._evictable:
@@ -227,34 +228,28 @@ class PinSet:
         return None if until is None else self._steady.mission_time(until)
 
     def wake(self, now: Instant) -> list[Effect]:
-        """Release the blobs whose grace period has ended without anything pinning them."""
+        """Release the blobs whose grace period has ended without anything holding them."""
         effects = self._settle_evictable()
         while (due := self.next_deadline()) is not None and due <= now:
-            effects += self._release(next(iter(self._idle_until)))
+            effects += self.settle(next(iter(self._idle_until)))
         return effects
 
     def _settle_evictable(self) -> list[Effect]:
-        """Make the store protect the released blobs that restored rows pin, and forget the others.
+        """Make the store protect the released blobs that restored rows hold, and forget the rest.
 
         The store evicts a released blob without notice, so the node must not count on it.
         """
         effects: list[Effect] = []
         for cid in self._evictable:
-            if self._pins.get(cid):
+            if cid in self._pins and cid in self.holds:
                 effects.append(OpenBlob(cid))
             elif cid in self._pins:
                 self._forget(cid)
         self._evictable.clear()
         return effects
 
-    def _release_if_forgotten(self, cid: Cid) -> list[Effect]:
-        return [] if self._lost[cid] or cid in self._user_pins else self._release(cid)
-
-    def _release(self, cid: Cid) -> list[Effect]:
-        self._forget(cid)
-        return [ReleaseBlob(cid)]
-
     def _forget(self, cid: Cid) -> None:
         self._forget_size(cid)
-        for table in (self._pins, self._lost, self._idle_until, self._provenance):
+        self.holds.lost.discard(cid)
+        for table in (self._pins, self._idle_until, self._provenance):
             table.pop(cid, None)

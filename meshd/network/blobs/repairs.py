@@ -28,6 +28,7 @@ class Repairs:
         self, me: NodeId, router: Router, pins: PinSet, costs: SourceCosts, fetching: Container[Cid]
     ) -> None:
         self.pins = pins
+        self.holds = pins.holds
         self._me = me
         self._router = router
         self._costs = costs

@@ -109,6 +109,7 @@ class PublishedFiles:
         self._me = me
         self._router = router
         self._blobs = blobs
+        self.holds = blobs.holds
         self._table = FileTable(FILE_ROW)
         self._foreign = FileTable(FOREIGN_ROW)
         """The foreign files, which are in `_table` too."""

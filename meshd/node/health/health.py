@@ -13,6 +13,7 @@ from meshd.core import (
     ClockMeasured,
     Effect,
     Event,
+    HoldsChanged,
     LinkLost,
     LinkReady,
     NodeForgotten,
@@ -183,7 +184,7 @@ class Health:
                 return self._on_notice(event, now) if event.port == HEALTH_PORT else []
             case StatementAccepted():
                 is_news = self._on_statement(event, now)
-            case BlobStored() | BlobUnwanted() | BlobDamaged() | ReportJob():
+            case BlobStored() | HoldsChanged() | BlobUnwanted() | BlobDamaged() | ReportJob():
                 is_news = self._check_room(now)
             case LinkReady():  # No other event shows that the fetch of a program has failed.
                 is_news = self._check_room(now)

@@ -51,6 +51,7 @@ from meshd.core.refusals import refusal
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.blobs.holds import Holds
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
@@ -170,6 +171,7 @@ class Scheduler:
         self.loads = LoadTable(me, router, policy.kinds)
         self.gaps = self.loads.gaps
         repairs = self._repairs = blobs.repairs if blobs else None
+        self.holds = blobs.holds if blobs else Holds()
         self.damage = Damage(me, repairs)
         self.replicator = JobReplicator(me, router, self.loads, self._coordinated, rng)
         self.coordinator = JobCoordinator(

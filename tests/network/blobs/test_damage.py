@@ -49,13 +49,13 @@ def test_references_pin_a_damaged_blob_that_is_stored_anew() -> None:
     blobs = damaged(3)
     assert blobs.handle(BlobUnwanted(CID), T0) == []
     blobs.handle(BlobStored(CID, len(DATA)), T0)
-    assert (blobs.pins.counts, blobs.pins.lost) == ({CID: 2}, {})
+    assert (blobs.pins.counts, blobs.pins.lost) == ({CID: 2}, set())
 
 
 def test_the_last_reference_to_a_damaged_blob_leaves_nothing_behind() -> None:
     blobs = damaged(1)
     assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
-    assert blobs.pins.lost == {}
+    assert blobs.pins.lost == set()
 
 
 @pytest.mark.parametrize("dropped", [0, 1, 2])
@@ -72,22 +72,22 @@ def test_a_new_fetch_ends_with_the_last_reference() -> None:
     blobs = damaged(1)
     want(blobs)
     blobs.handle(BlobUnwanted(CID), T0)
-    assert blobs.handle(BlobUnwanted(CID), T0) == [CloseBlob(CID, keep=True)]
-    assert (blobs.pins.lost, blobs.view()) == ({}, ())
+    assert blobs.handle(BlobUnwanted(CID), T0) == [CloseBlob(CID, keep=True), ReleaseBlob(CID)]
+    assert (blobs.pins.lost, blobs.view()) == (set(), ())
 
 
 def test_a_failed_fetch_keeps_the_references_of_the_damaged_blob() -> None:
     blobs = damaged(2)
     want(blobs)
     assert BlobFailed(CID, "store-full") in blobs.handle(BlobRejected(CID, "store-full"), T0)
-    assert blobs.pins.lost == {CID: 2}
+    assert blobs.pins.lost == {CID}
 
 
 def test_a_kept_blob_has_one_pin_after_its_repair() -> None:
     blobs = new_blobs(DATA)
     blobs.handle(BlobKept(CID, kept=True), T0)
     blobs.handle(BlobDamaged(CID), T0)
-    assert blobs.pins.lost == {CID: 0}
+    assert blobs.pins.lost == {CID}
     blobs.handle(BlobStored(CID, len(DATA)), T0)
     assert blobs.pins.counts == {CID: 1}
     blobs.handle(BlobDamaged(CID), T0)

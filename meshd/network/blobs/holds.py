@@ -1,0 +1,85 @@
+"""Named holds on blobs: the roots of garbage collection, like the refs of git."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from typing import Any, TypeAlias
+
+from meshd.core import OwnerKind
+from protocols.types import Cid, NodeId
+
+OwnerKey: TypeAlias = Any
+"""The key of an owner within its kind: a name, or a tuple that begins with a name."""
+
+STORED_KINDS = frozenset((OwnerKind.FILE, OwnerKind.RESULT, OwnerKind.STAGED))
+"""The kinds of owners that exist only once their blobs are stored, so an absent blob is lost."""
+
+
+class Holds:
+    """The blobs that each owner needs, and the owners of each blob.
+
+    A hold exists whether its blob is stored, being fetched or lost, and only its owner ends it.
+    An owner calls `declare` where it changes its own state. A signal would not do, because a later
+    declaration could overtake it. `Blobs` releases only at the end of the node's event. Owners can
+    therefore hand a blob over in any order, and a restart releases nothing until all are restored.
+
+    Args:
+        stored: A live view of the blobs that are completely stored.
+
+    Attributes:
+        owners: The keys of each held blob's owners by kind. Callers must not modify it.
+        changed: The blobs that have got their first owner or lost their last in this event.
+        lost: The held blobs that were stored once, and have been damaged or have vanished.
+        sources: For a kind, the function that returns the nodes with copies of an owner's blobs.
+    """
+
+    def __init__(self, stored: Container[Cid] = ()) -> None:
+        self._stored = stored
+        self._cids: dict[OwnerKind, dict[OwnerKey, tuple[Cid, ...]]] = {}
+        self.owners: dict[Cid, dict[OwnerKind, dict[OwnerKey, None]]] = {}
+        self.changed: dict[Cid, None] = {}
+        self.lost: set[Cid] = set()
+        self.sources: dict[OwnerKind, Callable[[OwnerKey], Iterable[NodeId | None]]] = {}
+
+    def __contains__(self, cid: object) -> bool:
+        return cid in self.owners
+
+    def of_kind(self, kind: OwnerKind) -> Mapping[OwnerKey, tuple[Cid, ...]]:
+        """Return the blobs of each owner of one kind, by its key."""
+        return self._cids.get(kind, {})
+
+    def keys(self, kind: OwnerKind, cid: Cid) -> Collection[OwnerKey]:
+        """Return the keys of a blob's owners of one kind, oldest first, as a copy."""
+        return tuple(self.owners[cid].get(kind, ())) if cid in self.owners else ()
+
+    def sources_of(self, cid: Cid) -> list[NodeId | None]:
+        """Return the nodes from which a blob's owners expect that it can be repaired."""
+        sources = self.sources.items()
+        return [node for kind, of in sources for key in self.keys(kind, cid) for node in of(key)]
+
+    def declare(self, kind: OwnerKind, key: OwnerKey, cids: Iterable[Cid]) -> None:
+        """Replace the set of blobs that an owner needs. Repeating a declaration changes nothing."""
+        needed = dict.fromkeys(cids)
+        table = self._cids.setdefault(kind, {})
+        owners = self.owners
+        for cid in table.pop(key, ()):
+            if cid not in needed:
+                del owners[cid][kind][key]
+                if not owners[cid][kind]:
+                    del owners[cid][kind]
+                if not owners[cid]:
+                    del owners[cid]
+                    self.changed[cid] = None
+        if needed:
+            table[key] = tuple(needed)
+        for cid in needed:
+            if cid not in owners:
+                owners[cid] = {}
+                self.changed[cid] = None
+            owners[cid].setdefault(kind, {})[key] = None
+            if kind in STORED_KINDS and cid not in self._stored:
+                self.lost.add(cid)
+
+    def release(self, kind: OwnerKind, key: OwnerKey) -> None:
+        """End all holds of an owner, if it has any."""
+        self.declare(kind, key, ())
