@@ -22,7 +22,7 @@ from meshd.daemon.sky_health import own_orbit_problems, sky_problems
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.lost_store import STORE
 from meshd.network.forwarding.handshake import DUPLICATE, Neighbour
-from meshd.network.forwarding.neighbours import EDGE_NS
+from meshd.network.forwarding.link_contacts import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.health.health import CLOCK_WRONG, EXPIRED
 from meshd.node.health.own_problems import clipped

@@ -207,7 +207,11 @@ class LatticeRouter(Router):
         """Return whether a planned outage rules out this node's link to `peer`."""
         if not self.outages.schedules:
             return False
-        site = None if peer is None or peer in self._standing else self.directory.site(peer)
+        site = (
+            None
+            if peer is None or peer in self._link_states.standing
+            else self.directory.site(peer)
+        )
         by_laser = self.is_transit and site is not None and not self.lattice.is_station(site)
         ends = (self._me,) if peer is None else (self._me, peer)
         return any(self.outages.is_avoided(end, now, by_laser=by_laser) for end in ends)
@@ -424,7 +428,7 @@ class LatticeRouter(Router):
     def _hop_to(self, address: NodeId, size_bytes: int, now: Instant) -> NextHop:
         """Return the hop to a neighbour that has a ready link. It arrives at that neighbour."""
         node = self.node_of(address)
-        contact = None if node in self._standing else self.contact(node, now)
+        contact = None if node in self._link_states.standing else self.contact(node, now)
         hop_ns = self._ready[node]
         if contact is not None:
             hop_ns = self.light_time_ns(self._me, node, now) or 0
@@ -492,10 +496,11 @@ class LatticeRouter(Router):
         for a, b in self._down_links():
             links.get(a, {}).pop(b, None)
             links.get(b, {}).pop(a, None)
-        for node, state in self._link_states.items():
+        for node, state in self._link_states.reported.items():
             links[node] = dict(self.directory.tags.ends(state.standing)) | links.get(node, {})
         own = {peer: ns for peer, ns in links.get(self._me, {}).items() if peer in self._ready}
-        links[self._me] = self._standing | own
+        standing = self._link_states.standing.items()
+        links[self._me] = {peer: link.delay_ns for peer, link in standing} | own
         gone = frozenset(self._gone())
         if gone:
             links = {

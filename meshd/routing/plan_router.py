@@ -301,7 +301,7 @@ class PlanRouter(Router):
 
         A restart erases what gossip has told this node, and it learns nothing until it has a link.
         """
-        if node in self.directory.members or self._standing:
+        if node in self.directory.members or self._link_states.standing:
             return ExchangeWindow(now)
         peers, until = self.planned_peers(now)
         return ExchangeWindow(now if peers or until is None else until, until)

@@ -30,7 +30,6 @@ from meshd.core import (
     OutagesChanged,
     PathFound,
     PlanLoaded,
-    Publish,
     RetiredSite,
     RetirementsChanged,
     RosterLoaded,
@@ -50,6 +49,7 @@ from meshd.routing.blob_traffic import BlobTraffic
 from meshd.routing.clocks import ClockOffsets
 from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
+from meshd.routing.link_states import LinkStates
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
 from meshd.routing.outages import Outages
@@ -61,15 +61,9 @@ from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
 from protocols import abilities
-from protocols.bounds import STANDING_MAX
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
-from protocols.tag import tag_of
-from protocols.types import HOUR, SECOND, Duration, Instant, LinkId, NodeId
-
-LINK_STATE_TTL_NS = 24 * HOUR
-"""Lifetime of the gossiped statement that lists a node's standing and failed links."""
-
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 _ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
@@ -198,16 +192,8 @@ class Router(ABC):
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
         self.directory = Directory(me, PlanGeometry())
-        self._link_states: dict[NodeId, LinkState] = {}
-        """The latest link state that each node has published."""
-        self._standing: dict[NodeId, Duration] = {}
-        """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
-        self._unplanned_links: dict[NodeId, LinkId] = {}
-        self._thin_bps: dict[NodeId, int | None] = {}
-        """The measured rate of each standing link, or None unless it is thin."""
+        self._link_states = LinkStates(me, self.contact_end)
         self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
-        self._down: dict[NodeId, Instant] = {}
-        """Neighbours whose planned link has failed, each with the end of its current contact."""
         self._retired: tuple[RetiredSite, ...] = ()
         self._pass_reports = PassReports(me)
         self._corrections: tuple[Correction, ...] = ()
@@ -255,7 +241,7 @@ class Router(ABC):
                 return self._link_changed(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.directory.remove(node)
-                self._link_states.pop(node, None)
+                self._link_states.reported.pop(node, None)
                 self._pass_reports.update(node, PassReport(()), now)
             case TimerFired():
                 return self._forget_ended(now)
@@ -271,14 +257,14 @@ class Router(ABC):
         """Find the nodes at retired sites and their last contacts, and signal any change."""
         if not (self._retired or self.outages.departures):
             return []
-        states = {**self._link_states, self._me: self._link_state()}
+        states = self._link_states.by_node()
         wired = {node for node, state in states.items() if state.standing}
         departures = departures_of(self._retired, self.directory, self._loaded_plan, wired)
         return self.outages.set_departures(departures, now)
 
     def next_deadline(self) -> Instant | None:
         """Return when the first contact of a failed link ends, or None if no link is down."""
-        return min(self._down.values(), default=None)
+        return min(self._link_states.down.values(), default=None)
 
     def _verdict_changed(self, node: NodeId, verdict: str) -> list[Effect]:
         """Record a membership verdict. Routes avoid a node that is gone, but not a suspect one."""
@@ -288,11 +274,11 @@ class Router(ABC):
         return self._routes_changed() if "gone" in (before, verdict) else []
 
     def _links_reported(self, author: NodeId, state: LinkState) -> list[Effect]:
-        if author == self._me and state != self._link_state():
-            return [self._publish()]  # replace a stale state from before a restart
-        if self._link_states.get(author) == state:
+        if author == self._me and state != self._link_states.own:
+            return [self._link_states.publish()]  # replace a stale state from before a restart
+        if self._link_states.reported.get(author) == state:
             return []
-        self._link_states[author] = state
+        self._link_states.reported[author] = state
         self.directory.tags.add(author)
         return self._links_changed(author, state.standing)
 
@@ -318,59 +304,20 @@ class Router(ABC):
             self.plan = self.outages.applied_to(self._loaded_plan)
             self.directory.geometry = PlanGeometry(self.plan)
         if self.plan_ids != before:
-            self._down = {node: self.contact_end(node, now) or now for node in self._down}
+            self._link_states.on_new_sky(now)
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
-        before = (dict(self._standing), dict(self._thin_bps), dict(self._down))
-        self.directory.tags.add(node := event.node)
-        match event:
-            case LinkReady(planned=planned, delay_ns=delay):
-                self._down.pop(node, None)
-                if planned and self._unplanned_links.get(node) == event.link:  # by a new sky
-                    del self._unplanned_links[node], self._standing[node], self._thin_bps[node]
-                elif not planned:
-                    self._unplanned_links[node] = event.link
-                    self._standing[node] = delay
-                    self._thin_bps[node] = event.thin_bps
-            case LinkLost(expected=expected):
-                if expected and (node, event.link) in self._unplanned_links.items():
-                    self._withdraw_link_from(node)
-                self._unplanned_links.pop(node, None)
-                self._standing.pop(node, None)
-                self._thin_bps.pop(node, None)
-                end = self.contact_end(node, now)
-                if not expected and end is not None:
-                    self._down[node] = end
-        if before == (self._standing, self._thin_bps, self._down):
+        self.directory.tags.add(event.node)
+        if not self._link_states.on_link(event, now):
             return []
-        return [self._publish(), *self._links_changed(node)]
-
-    def _withdraw_link_from(self, node: NodeId) -> None:
-        """Drop a neighbour's end of an unforeseen pass, which it cannot withdraw across the gap."""
-        if (state := self._link_states.get(node)) is not None:
-            others = tuple(link for link in state.standing if link.peer != tag_of(self._me))
-            self._link_states[node] = msgspec.structs.replace(state, standing=others)
+        return [self._link_states.publish(), *self._links_changed(event.node)]
 
     def _forget_ended(self, now: Instant) -> list[Effect]:
         """Stop reporting links as down once their contacts have ended."""
-        ended = [node for node, until in self._down.items() if until <= now]
-        if not ended:
+        if not self._link_states.forget_ended(now):
             return []
-        for node in ended:
-            del self._down[node]
-        return [self._publish(), *self._routes_changed()]
-
-    def _publish(self) -> Publish:
-        return Publish(self._link_state(), LINK_STATE_TTL_NS)
-
-    def _link_state(self) -> LinkState:
-        standing = tuple(
-            StandingLink(tag_of(node), delay_ns, self._thin_bps.get(node))
-            for node, delay_ns in sorted(self._standing.items())
-        )
-        down = tuple(tag_of(node) for node in sorted(self._down))
-        return LinkState(standing[:STANDING_MAX], down[:STANDING_MAX])
+        return [self._link_states.publish(), *self._routes_changed()]
 
     def _links_changed(self, node: NodeId, standing: Iterable[StandingLink] = ()) -> list[Effect]:
         """Invalidate routes after a node's links changed.
@@ -399,11 +346,11 @@ class Router(ABC):
         """
         if self._node_index is None:
             # Ends of standing links need a vertex though their presence may not be known yet.
-            states = self._link_states.values()
+            states = self._link_states.reported.values()
             peers = self.directory.tags.resolve(
                 link.peer for state in states for link in state.standing
             )
-            others = sorted({self._me, *self._standing, *peers})
+            others = sorted({self._me, *self._link_states.standing, *peers})
             members = self.directory.unlisted.values()
             self._node_index = index_roster(self.directory.roster, self.plan, members, others)
         return self._node_index
@@ -414,7 +361,7 @@ class Router(ABC):
         if self._overlay is None:
             index = self.node_index
             vertex = index.vertex
-            states = {**self._link_states, self._me: self._link_state()}
+            states = self._link_states.by_node()
             standing = {
                 vertex[node]: tuple(
                     (vertex[peer], delay)
@@ -439,7 +386,7 @@ class Router(ABC):
     def thin_links(self) -> Mapping[tuple[NodeId, NodeId], int]:
         """The measured rate of each thin direction of a standing link, by sender and receiver."""
         if self._thin_links is None:
-            states = {**self._link_states, self._me: self._link_state()}
+            states = self._link_states.by_node()
             self._thin_links = {
                 (node, peer): link.thin_bps
                 for node, state in states.items()
@@ -472,7 +419,7 @@ class Router(ABC):
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""
-        states = {**self._link_states, self._me: self._link_state()}
+        states = self._link_states.by_node()
         tagged = self.directory.tagged
         return [(node, peer) for node, state in states.items() for peer in tagged(state.down)]
 
@@ -536,7 +483,11 @@ class Router(ABC):
     @property
     def missing_neighbours(self) -> tuple[NodeId, ...]:
         """The neighbours whose link is down although their planned contact is still open."""
-        return tuple(sorted({*self._down, *self.directory.tagged(self._pass_reports.own_missing)}))
+        return tuple(
+            sorted(
+                {*self._link_states.down, *self.directory.tagged(self._pass_reports.own_missing)}
+            )
+        )
 
     @abstractmethod
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
@@ -584,7 +535,7 @@ class Router(ABC):
 
     def measured_byte_times_ns(self, node: NodeId) -> tuple[float, float]:
         """Return the same for a standing link, with 0 for each direction that is not thin."""
-        if node not in self._standing:
+        if node not in self._link_states.standing:
             return 0.0, 0.0
         there_bps = self.thin_links.get((self._me, node), math.inf)
         back_bps = self.thin_links.get((node, self._me), math.inf)
@@ -748,7 +699,8 @@ class Router(ABC):
 
     def standing_delay_ns(self, node: NodeId) -> Duration:
         """Return the measured one-way delay of the standing link to a neighbour, or 0 if none."""
-        return self._standing.get(node, 0)
+        link = self._link_states.standing.get(node)
+        return 0 if link is None else link.delay_ns
 
     def note_departure(self, at: Instant) -> None:
         """Record that a packet left at `at` without a call to `next_hop`.

@@ -16,7 +16,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.network.forwarding.batching import PARCEL_PORT
-from meshd.network.forwarding.neighbours import EDGE_NS
+from meshd.network.forwarding.link_contacts import EDGE_NS
 from meshd.node.node import Node
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT

@@ -138,10 +138,10 @@ def contact_end_late(original):
 @mutant("a link that came back still counts as down", Router, "_link_changed")
 def down_for_ever(original):
     def changed(self, event, now):
-        end = self._down.get(event.node) if isinstance(event, LinkReady) else None
+        end = self._link_states.down.get(event.node) if isinstance(event, LinkReady) else None
         effects = original(self, event, now)
         if end is not None:
-            self._down[event.node] = end
+            self._link_states.down[event.node] = end
         return effects
 
     return changed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.network.forwarding.link_contacts import LinkContacts
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.passes import Passes
 from meshd.network.membership import membership
@@ -118,7 +119,7 @@ def messages_expire_before_late_pass(original):
 
 
 @mutant(
-    "a link that outlasts its pass is never closed", Neighbours, "_is_covered", among=WRONG_PASSES
+    "a link that outlasts its pass is never closed", LinkContacts, "is_covered", among=WRONG_PASSES
 )
 def late_link_never_closes(original):
     return lambda self, link, now: original(self, link, now) or link.link not in self._contact_ends

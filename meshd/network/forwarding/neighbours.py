@@ -63,6 +63,7 @@ from meshd.network.forwarding.handshake import (
     offered_renewal,
 )
 from meshd.network.forwarding.handshake import Neighbour as Neighbour
+from meshd.network.forwarding.link_contacts import EDGE_NS, LinkContacts
 from meshd.network.forwarding.passes import Passes
 from meshd.network.forwarding.rate_probes import RateProbe, RateProbes
 from meshd.network.forwarding.sky_mismatch import SkyMismatches
@@ -79,12 +80,6 @@ from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 
 HANDSHAKE_NS = 10 * SECOND
 """Time allowed for a link's handshake. A link that is not ready by then is closed."""
-
-EDGE_NS = 2 * SECOND
-"""Tolerated clock skew between the two ends of a link at the start and end of a contact.
-
-A link that goes down within this time of the contact's end is not treated as a failure.
-"""
 
 STANDING_MAX = 64
 """Maximum number of nodes to which this node requests standing (unplanned) links."""
@@ -123,16 +118,13 @@ class Neighbours:
         self._detector = FailureDetector(beat_ns, router.local_health)
         self._links: dict[LinkId, Neighbour] = {}
         self._rates = RateProbes()
-        self._contact_ends: dict[LinkId, Instant] = {}
-        """The end of the contact that each link served when it was last looked at."""
-        self._probed_at: dict[LinkId, Instant] = {}
-        """The time at which a heartbeat asked whether a link still works after its contact."""
         self._passes = Passes(me, router, pass_tolerance_ns)
         self.skies = SkyMismatches(router, self._passes)
         self._optional: set[NodeId] = set()
         """The required nodes that have no contact, but might be in reach early or late."""
         self._ready: dict[NodeId, LinkId] = {}
         self.clocks = LinkClocks(router)
+        self._contacts = LinkContacts(router, self._passes, self.clocks)
         self._purposes: dict[NodeId, Purpose] = {}
         """The reason for the latest dial of each node, if it was not an ordinary one."""
         self._opening: dict[NodeId, Instant] = {}
@@ -252,8 +244,7 @@ class Neighbours:
         self._passes.on_new_sky()
         effects: list[Effect] = []
         for link in [each for each in self.view() if each.ready]:
-            if link.link not in self._probed_at and self._passes.is_near(link.node, now):
-                self._contact_ends.pop(link.link, None)  # The pass has only moved.
+            self._contacts.on_new_sky(link, now)
             judged, theirs = self.skies.on_new_sky(link, now)
             if theirs is not None:
                 effects.append(SendFrame(link.link, self._hello(link.standing, now, theirs)))
@@ -305,8 +296,7 @@ class Neighbours:
         if retries := list(self._backoff.items()):
             busy = {neighbour.node for neighbour in links} | self._opening.keys()
             times += [at for node, at in retries if node not in busy and self._we_dial(node)]
-        for probed in self._probed_at:
-            times.append(self._probe_due(self._links[probed]))
+        times += self._contacts.deadlines(self._links)
         others = [self._roles.next_deadline(), self._callers.next_deadline(), self._next_change]
         others += [self._passes.next_deadline(), self.skies.next_deadline()]
         for probe in self._rates.by_link.values():
@@ -322,9 +312,6 @@ class Neighbours:
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._passes.light_allowance_ns(link.node, link.opened_at)
         return link.opened_at + self._router.pace.stretch(HANDSHAKE_NS) + light_ns
-
-    def _probe_due(self, link: Neighbour) -> Instant:
-        return self._probed_at[link.link] + self._router.pace.stretch(EDGE_NS) + 2 * link.delay_ns
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
         node = event.node
@@ -426,8 +413,7 @@ class Neighbours:
             return frames + self.clocks.on_probe(link, beat, now)
         self._detector.on_heartbeat_reply(link, beat.answers, now)
         effects = self._refuse_duplicates(neighbour, beat.answers, now)
-        if link in self._probed_at and beat.answers >= self._probed_at[link]:
-            del self._probed_at[link], self._contact_ends[link]
+        if self._contacts.on_heartbeat_reply(link, beat.answers):
             effects += self._review(now)
         if is_measured and (delay_ns := self._detector.changed_delay_ns(link, neighbour.delay_ns)):
             self._links[link] = replace(neighbour, delay_ns=delay_ns)
@@ -439,7 +425,7 @@ class Neighbours:
 
         A daemon always does, because TCP can deliver the frames of a handshake together.
         """
-        if not (ready.standing or ready.is_unforeseen) or self._planned(ready.node, now):
+        if not (ready.standing or ready.is_unforeseen) or self._router.contact(ready.node, now):
             self._rates.end(ready.link, ready.node)
         probe = self._rates.by_link.get(ready.link)
         if probe is None or not (probe.looks_thin or self._instance):
@@ -470,7 +456,7 @@ class Neighbours:
         effects += self._rates.poll(now)
         for link in silent:
             effects += self._close(
-                link, "contact-ended" if link in self._probed_at else "silent", now
+                link, "contact-ended" if self._contacts.is_probed(link) else "silent", now
             )
         if silent or self._moved or (self._deadline is not None and self._deadline <= now):
             self._moved = True
@@ -495,10 +481,7 @@ class Neighbours:
         notes = self.skies.report(ready, hello, now)
         self._links[ready.link] = ready
         measured = self._measure_clock(ready.link, hello, now)
-        # A hello that was in flight when its contact ended does not show that the link outlasts it.
-        opening_end = self._router.contact_end(ready.node, ready.opened_at)
-        if contact_end := self._router.contact_end(ready.node, now) or opening_end:
-            self._contact_ends[ready.link] = contact_end
+        contact_end = self._contacts.begin(ready, now)
         queue_ns = full_queue_ns(self._router, ready.node, now) if self._has_heartbeats else 0
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         notes += self._start_rate_probe(ready, now)
@@ -582,9 +565,7 @@ class Neighbours:
         self.clocks.end(link)
         self.skies.end(link)
         self._rates.end(link, gone.node)
-        contact_end = self._contact_ends.pop(link, now)
-        if self._probed_at.pop(link, None) is not None:
-            self._passes.on_over(gone.node, now)
+        contact_end = self._contacts.end(gone, now)
         if gone.dialled or gone.node in self._wanted:
             copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
             excluded = copied or bool(self._trust.distrust_reason(gone.node))
@@ -708,11 +689,11 @@ class Neighbours:
         sites = self._open_sites if self._router.own_contacts() else ()
         missing = []
         for node in map(self._router.directory.node_at, sites):
-            if node is not None and node not in self._ready and self._planned(node, now):
+            if node is not None and node not in self._ready and self._router.contact(node, now):
                 missing.append(node)
         extra = {}
         for node, link in self._ready.items():
-            is_extra = link not in self._contact_ends and not self._links[link].standing
+            is_extra = not self._contacts.has_contact(link) and not self._links[link].standing
             if is_extra and (margin := self._passes.margin(node, now)) is not None:
                 extra[node] = margin
         return self._passes.review(missing, extra, now)
@@ -731,48 +712,13 @@ class Neighbours:
                 is_brief = neighbour.node in self._admitted and now < brief_until
                 code = "" if is_brief else "contact-ended"
             elif neighbour.ready and not neighbour.standing:
-                effects += self._probe(neighbour, now)
-                is_kept = is_expected_there and neighbour.link not in self._probed_at
-                code = "" if self._is_covered(neighbour, now) or is_kept else "contact-ended"
+                effects += self._contacts.probe(neighbour, now)
+                is_kept = is_expected_there and not self._contacts.is_probed(neighbour.link)
+                is_covered = self._contacts.is_covered(neighbour, now)
+                code = "" if is_covered or is_kept else "contact-ended"
             if code:
                 effects += self._close(neighbour.link, code, now)
         return effects
-
-    def _probe(self, link: Neighbour, now: Instant) -> list[Effect]:
-        """Ask whether the link of a pass still works, if its contact has just ended."""
-        ended_at = self._contact_ends.get(link.link)
-        if ended_at is None or ended_at > now or link.link in self._probed_at:
-            return []
-        margin = self._passes.margin(link.node, now)
-        if margin is None or margin.is_early or margin.begin != ended_at:
-            return []
-        if not self._passes.bridges_gap(link.node, margin):
-            return []
-        self._probed_at[link.link] = now
-        return [SendFrame(link.link, protocols.LINK.encode(Heartbeat(now)))]
-
-    def _is_covered(self, link: Neighbour, now: Instant) -> bool:
-        """Return whether a link falls within a planned contact and should stay open.
-
-        A link in a margin of its contact also counts if it has worked there, or is being probed.
-        So does one that opened up to `EDGE_NS` before its contact, because the dialling node's
-        clock may be ahead of ours, and a link to a node whose outage is about to begin, which
-        routes avoid already, because that node may still have packets to pass on. The link of an
-        earlier contact does not count, which a node still has if it stalled during the gap.
-        """
-        if link.link in self._probed_at:
-            return now < self._probe_due(link) and not self._planned(link.node, now)
-        if self._router.outages.is_closing(link.node, now) or self.clocks.defers_to_peer(link):
-            return True
-        if (contact := self._router.contact(link.node, now)) is not None:
-            if contact.begin > self._contact_ends.get(link.link, now):
-                return False
-            self._contact_ends[link.link] = contact.finish
-            return True
-        if self._passes.margin(link.node, now) is not None:
-            return link.link not in self._contact_ends
-        early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
-        return early and self._planned(link.node, now + EDGE_NS)
 
     def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
         required: dict[NodeId, tuple[str, ...]] = {}
@@ -794,6 +740,3 @@ class Neighbours:
     def _we_dial(self, node: NodeId) -> bool:
         """Return whether this node dials `node`, because of a standing link or by its role."""
         return node in self._wanted or self._roles.we_dial(node)
-
-    def _planned(self, node: NodeId, now: Instant) -> bool:
-        return self._router.contact_end(node, now) is not None
