@@ -36,6 +36,7 @@ from protocols.bounds import (
     Packet_,
 )
 from protocols.errors import MALFORMED
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.record import Record
 from protocols.tag import Tag
@@ -75,13 +76,16 @@ class PacketIds:
 
     Args:
         author: The node that sends the packets.
-        use: A short label that distinguishes this generator from others on the same node.
+        use: The label that distinguishes this generator from others on the same node.
         start: The counter's initial value, of at most 48 bits. A random one keeps ids unique even
             if the clock repeats its readings after a restart.
+        instance: A few characters that tell apart several generators with the same label.
     """
 
-    def __init__(self, author: NodeId, use: str, start: int = 0) -> None:
-        self._prefix = f"{author[-8:]}{use}"
+    def __init__(
+        self, author: NodeId, use: PacketLabel, start: int = 0, instance: str = ""
+    ) -> None:
+        self._prefix = f"{author[-8:]}{use}{instance}"
         self._count = start
 
     def next(self, now: Instant) -> PacketId:

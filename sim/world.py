@@ -67,6 +67,7 @@ from protocols.features import FILES, NODE_FEATURES
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
+from protocols.packet_labels import PacketLabel
 from protocols.types import (
     HOUR,
     MILLISECOND,
@@ -120,7 +121,7 @@ from sim.world_options import WorldOptions as WorldOptions
 PACKET_LIFETIME_NS = 60 * SECOND
 """Default time for which a packet sent with `World.send` may travel before it expires."""
 
-APPLICATION_IDS = "a"
+APPLICATION_IDS = PacketLabel.SIMULATED_APPLICATION
 """The character in a packet id that marks the packet as sent by an application."""
 
 SEARCH_NS = 5 * MILLISECOND

@@ -20,6 +20,7 @@ from meshd.daemon.node_names import FarSite
 from meshd.network.forwarding.echo import PING_PORT
 from protocols.errors import NotFound
 from protocols.forward import PacketIds, answer_id, site_address
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND
 
 LOOKUP_S = 10.0
@@ -31,7 +32,7 @@ class SiteLookup:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        self._ids = PacketIds(context.me, "f")
+        self._ids = PacketIds(context.me, PacketLabel.SITE_LOOKUPS)
 
     def around(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         """Wrap a handler so that a far site in its request is looked up and the request retried.

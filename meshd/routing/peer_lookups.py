@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from meshd.base.waits import Backoff, Pace
 from meshd.core import Effect, PayloadOffered
 from protocols.forward import PacketIds, site_address
+from protocols.packet_labels import PacketLabel
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 LOOKUP_PORT = "ping"
@@ -34,7 +35,7 @@ class PeerLookups:
     """Decides when to look up the unknown peers of a site, with exponential backoff."""
 
     def __init__(self, me: NodeId, pace: Pace) -> None:
-        self._ids = PacketIds(me, "w")
+        self._ids = PacketIds(me, PacketLabel.PEER_LOOKUPS)
         self._pace = pace
         self._lookups = 0
         self.due_at: Instant | None = None

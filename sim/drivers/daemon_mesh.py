@@ -18,6 +18,7 @@ from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.types import Instant, JobId, NodeId, PacketId
 from sim.drivers.commands import (
     A,
@@ -105,7 +106,10 @@ class DaemonMesh(ABC):
         self._nursery = nursery
         self._id = {name: node_id(seed, name) for name in self.names}
         self._by_id = {node: name for name, node in self._id.items()}
-        self._ids = {name: PacketIds(node, "a") for name, node in self._id.items()}
+        self._ids = {
+            name: PacketIds(node, PacketLabel.SIMULATED_APPLICATION)
+            for name, node in self._id.items()
+        }
         self._number = {name: number for number, name in enumerate(self.names)}
         self._alive: dict[str, str] = {}
         """The addresses of the daemons that are running, by name."""

@@ -26,6 +26,7 @@ from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.host.config import Config
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND
 from tests.bench.slow_link import slow_link
 from tests.daemon.conftest import open_daemons, until
@@ -106,7 +107,7 @@ class SlowLine:
         """Offer datagrams at `LOAD_FACTOR` times the slow link's rate, and return what happened."""
         source, *_, sink = self.daemons
         outcome = self.outcome = Overload()
-        ids = PacketIds(source.identity.node_id, "o")
+        ids = PacketIds(source.identity.node_id, PacketLabel.SIMULATED_APPLICATION)
         interval_s = DATAGRAM_BYTES * 8e-6 / RATE_MBPS / LOAD_FACTOR
         began_s = trio.current_time()
         due_s = began_s

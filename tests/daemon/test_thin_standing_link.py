@@ -9,6 +9,7 @@ import pytest
 from meshd.core import PayloadOffered
 from meshd.network.forwarding.rate_probes import RateProbe
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.types import MINUTE
 from tests.bench import overload
 from tests.daemon.conftest import until
@@ -27,7 +28,9 @@ async def test_a_packet_that_outlasts_the_usual_silence_arrives(
         source, sink = line.daemons
         await until(lambda: len(source.node.router.thin_links) == 2)
         (before,) = source.node.neighbours.view()
-        packet = PacketIds(source.identity.node_id, "o").next(source.shared.clock.now())
+        packet = PacketIds(source.identity.node_id, PacketLabel.SIMULATED_APPLICATION).next(
+            source.shared.clock.now()
+        )
         to = sink.identity.node_id
         source.driver.post(PayloadOffered(packet, to, overload.PORT, bytes(150_000), MINUTE))
         await until(lambda: line.outcome.useful_bytes == 150_000)

@@ -14,6 +14,8 @@ import pytest
 import source_rules as rules
 from source_files import PACKAGES, ROOT, SOURCES, tree_of
 
+from protocols.packet_labels import PacketLabel
+
 PURE = tuple(
     module.replace(".", "/")
     for contract in tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"][
@@ -153,10 +155,10 @@ def test_no_two_parts_of_a_node_name_their_packets_alike() -> None:
     uses = [
         use
         for path in (ROOT / "meshd").rglob("*.py")
-        for use in re.findall(r'(?:PacketIds|JobMessenger)\([^)"]*"(\w)"', path.read_text())
+        for use in re.findall(r"PacketLabel\.(\w+)", path.read_text())
     ]
-    assert len(uses) >= 12
-    assert len(set(uses)) == len(uses) and "a" not in uses  # that is the simulator's
+    assert sorted([*uses, "SIMULATED_APPLICATION"]) == sorted(PacketLabel.__members__)
+    assert all(re.fullmatch("[a-zA-Z][g-z]?", label) for label in PacketLabel)
 
 
 def test_no_two_modules_of_the_tests_share_a_name() -> None:

@@ -38,6 +38,7 @@ from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.zones.scout import Scout
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, Limits
+from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
@@ -177,7 +178,9 @@ class ExecutorPool:
         self._wait_ns = NO_NODE_NS if request.wait_s is None else request.wait_s * SECOND
         calls = host.node.roll_calls
         self._zones = calls.directory if calls else None
-        self._scout = Scout(host.me, name[:5], host.node.router, self._zones, rng)
+        self._scout = Scout(
+            host.me, PacketLabel.EXECUTOR_SCOUT, host.node.router, self._zones, rng, name[:5]
+        )
         self._estimate_ns = round(spec.estimate_s * SECOND)
         self._gaps = LongGaps(host.me, host.node.router, self._estimate_ns, host.speed)
         self._has_long_gaps = False

@@ -11,6 +11,7 @@ from random import Random
 from meshd.apps.serving.logic.controller import ModelController
 from meshd.daemon.context import DaemonContext
 from meshd.scheduler.zones.scout import Scout
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Instant
 
 ANNOUNCE_NS = 20 * SECOND
@@ -24,7 +25,7 @@ class ControllerLookups:
         node = context.node
         zones = node.roll_calls.directory if node.roll_calls else None
         self._context = context
-        self._scout = Scout(context.me, "m", node.router, zones, Random(0))
+        self._scout = Scout(context.me, PacketLabel.MODEL_SCOUT, node.router, zones, Random(0))
         self._announce_at: dict[int, Instant] = {}
         """The time at which each model, by its id, is next announced."""
 

@@ -26,6 +26,7 @@ from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError
 from protocols.features import STREAM_PORT
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.stream import (
     NO_TICKET,
@@ -260,7 +261,7 @@ class MeshStreams:
         self._context = context
         self._nursery = nursery
         self._accept = accept
-        self._ids = PacketIds(context.me, "x")
+        self._ids = PacketIds(context.me, PacketLabel.STREAMS)
         self._streams: dict[NodeId, dict[int, MeshStream]] = {}
         self._stopping: MeshError | None = None
         """The error with which tunnels are refused once the daemon is stopping."""

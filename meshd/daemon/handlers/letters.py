@@ -30,6 +30,7 @@ from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.forward import PacketIds
 from protocols.letter import STREAM_PASSED
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, PacketId
 
 LIFETIME_MAX_S = LIFETIME_MAX_NS / SECOND
@@ -81,7 +82,9 @@ class LettersApi:
         self._names = context.names
         self._context = context
         self._letters = context.node.letters
-        self._ids = PacketIds(context.me, "p", secrets.randbits(ID_NONCE_BITS))
+        self._ids = PacketIds(
+            context.me, PacketLabel.POSTED_LETTERS, secrets.randbits(ID_NONCE_BITS)
+        )
         self._claimed: set[int] = set()
         """Mailbox numbers of the letters that a reader has claimed and not yet released."""
         self._waiting: dict[trio.CancelScope, str] = {}

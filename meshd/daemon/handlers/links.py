@@ -33,6 +33,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
 from protocols.errors import InputError, MeshError
 from protocols.forward import CONGESTED, PacketIds, addressed_site
+from protocols.packet_labels import PacketLabel
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 RoundTrip: TypeAlias = tuple[Prediction, Prediction]
@@ -85,7 +86,7 @@ class LinksApi:
         self._clock = context.clock
         self._driver = context.driver
         self._node = context.node
-        self._ids = PacketIds(context.me, "c")
+        self._ids = PacketIds(context.me, PacketLabel.LINK_COMMANDS)
         self._answer_s = answer_s
 
     # --- links ----------------------------------------------------------------------------------

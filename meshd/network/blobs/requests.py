@@ -25,6 +25,7 @@ from meshd.routing.tolerances import STEADY
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import Cid, Instant, NodeId
 
@@ -48,7 +49,7 @@ class PieceRequests:
         self._router = router
         self._sources = sources
         self._running = running
-        self._ids = PacketIds(me, "b")
+        self._ids = PacketIds(me, PacketLabel.BLOB_REQUESTS)
 
     def more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Request as many further pieces of a blob as the windows of its paths allow."""

@@ -23,6 +23,7 @@ from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
@@ -88,7 +89,7 @@ class BlobServer:
         self._me = me
         self._router = router
         self._rates = RouteRates(me, router)
-        self._ids = PacketIds(me, "d")
+        self._ids = PacketIds(me, PacketLabel.BLOB_SERVER)
         self._referrals = Referrals(me, router)
         self.turns = Turns(me, router)
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}

@@ -40,6 +40,7 @@ from protocols.errors import ProtocolError
 from protocols.features import FILES
 from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles, PublishedFile
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
 
@@ -102,7 +103,7 @@ class FileListings:
         self._me = me
         self._router = router
         self._own = own
-        self._ids = PacketIds(me, "fl")
+        self._ids = PacketIds(me, PacketLabel.FILE_LISTINGS)
         self._listings: dict[NodeId, FileListing] = {}
         self._is_following = False
 

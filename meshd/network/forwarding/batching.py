@@ -25,6 +25,7 @@ from meshd.routing.route_rates import RouteRates, bytes_within
 from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.errors import ProtocolError
 from protocols.forward import Packet, PacketIds, Parcel, Part
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
@@ -110,7 +111,7 @@ class PayloadBatcher:
         self._me = me
         self._local_health = local_health
         self._pace = pace
-        self._ids = PacketIds(me, "k")
+        self._ids = PacketIds(me, PacketLabel.PARCELS)
         self._batches: dict[Lane, _Batch] = {}
         self._free_at: dict[Lane, Instant] = {}
         """Earliest time at which the next packet may be sent, per destination and priority."""

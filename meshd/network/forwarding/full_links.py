@@ -18,6 +18,7 @@ from meshd.network.forwarding.fair_queue import Flow
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.routing.router import Router
 from protocols.forward import REPORT_PORT, Backlog, FlowKind, Packet, PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -78,7 +79,7 @@ class FullLinks:
         self._me = me
         self._router = router
         self._custody = custody
-        self._ids = PacketIds(me, "q")
+        self._ids = PacketIds(me, PacketLabel.FULL_LINKS)
         self._notified: dict[tuple[NodeId, Priority, Flow], _Notified] = {}
         self._far: dict[tuple[Link, Priority, FlowKind], _FarQueue] = {}
         """The queue of each far link, class and kind of flow."""

@@ -13,6 +13,7 @@ from meshd.network.forwarding.echo import PING_PORT
 from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS
 from meshd.routing.router import Router
 from protocols.forward import PacketIds, addressed_site
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Instant, NodeId
 
 REPLY_WAIT_NS = SECOND
@@ -45,7 +46,7 @@ class PresenceLookups:
 
     def __init__(self, me: NodeId, router: Router) -> None:
         self._router = router
-        self._ids = PacketIds(me, "e")
+        self._ids = PacketIds(me, PacketLabel.PRESENCE_LOOKUPS)
         self._patience_ns = router.pace.stretch(LOOKUP_LIFETIME_NS)
         self._unknown: dict[NodeId, Instant] = {}
         """The time at which each unknown node is looked up, in ascending order."""

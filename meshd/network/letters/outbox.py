@@ -32,6 +32,7 @@ from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
 from protocols.letter import STREAM_PASSED, Letter, Receipt
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
@@ -116,7 +117,7 @@ class LetterOutbox:
         self._router = router
         self._pace = router.pace
         self._rates = RouteRates(me, router)
-        self._ids = PacketIds(me, "l", rng.getrandbits(PACKET_NONCE_BITS))
+        self._ids = PacketIds(me, PacketLabel.LETTERS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas()
         self.refusals: dict[PacketId, str] = {}

@@ -17,6 +17,7 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import TRANSFER
 from protocols.forward import PacketIds
 from protocols.letter import Receipt
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Instant, NodeId, PacketId
 
 RECEIPT_LIFETIME_NS = 300 * SECOND
@@ -45,7 +46,7 @@ class ReceiptSender:
     def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
         self._me = me
         self._router = router
-        self._ids = PacketIds(me, "r", rng.getrandbits(PACKET_NONCE_BITS))
+        self._ids = PacketIds(me, PacketLabel.RECEIPTS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sent: OrderedDict[PacketId, _Delivery] = OrderedDict()
         """The delivery that each recent packet confirms."""
         self._waiting: OrderedDict[_Delivery, None] = OrderedDict()

@@ -43,6 +43,7 @@ from protocols.certificate import Certificate, SignedCertificate, decode_certifi
 from protocols.errors import MeshError, ProtocolError
 from protocols.forward import PacketIds
 from protocols.outage import SCHEDULE_TTL_NS
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.renewal import RENEWAL_PORT, Renewal, RenewalAnswer, RenewalMessage
@@ -101,7 +102,7 @@ class CertificateRenewals:
         self._me = me
         self._router = router
         self._trust = trust
-        self._ids = PacketIds(me, "n")
+        self._ids = PacketIds(me, PacketLabel.CERTIFICATE_RENEWALS)
         self.held: dict[NodeId, HeldRenewal] = {}
         self._send_at: dict[NodeId, Instant] = {}
         """The time at which each undelivered renewal is sent next."""

@@ -13,6 +13,7 @@ from protocols import abilities
 from protocols.codecs import HEALTH
 from protocols.forward import PacketIds
 from protocols.health import HEALTH_PORT, HEALTH_TTL_NS, HealthNotice, HealthReport
+from protocols.packet_labels import PacketLabel
 from protocols.record import KINDS
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -42,7 +43,7 @@ class Reporter:
         self._me = me
         self._router = router
         self._gossip = gossip
-        self._ids = PacketIds(me, "hl")
+        self._ids = PacketIds(me, PacketLabel.HEALTH)
         self.sent: HealthReport | None = None
         """The latest report since this node's start, or None if there has been none."""
         self._sent_at: Instant = 0

@@ -42,6 +42,7 @@ from protocols.children import (
 from protocols.errors import UNREADABLE, ProtocolError
 from protocols.job import ResultReady
 from protocols.jobspec import JobSpec
+from protocols.packet_labels import PacketLabel
 from protocols.reservations import with_reservations
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
@@ -108,7 +109,9 @@ class ChildHost:
         self._refusal_of = refusal_of
         self._pace = pace
         lifetime_ns = pace.stretch(CHILD_MESSAGE_NS)
-        self._messenger = Messenger(me, "v", CHILD_PORT, protocols.CHILD, lifetime_ns)
+        self._messenger = Messenger(
+            me, PacketLabel.CHILD_HOST, CHILD_PORT, protocols.CHILD, lifetime_ns
+        )
         self.children: dict[JobId, HostedChild] = {}
 
     def next_deadline(self) -> Instant | None:

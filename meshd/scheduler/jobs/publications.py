@@ -58,6 +58,7 @@ from protocols.files import (
     ShardOutputs,
 )
 from protocols.job import OutputsPublished
+from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 __all__ = ["PUBLICATION_ROW", "Publications", "publication_rows"]
@@ -119,8 +120,10 @@ class Publications:
         self._scheduler = scheduler
         self._files = files
         lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger: Messenger[FileMessage] = Messenger(me, "pf", FILE_PORT, FILE, lifetime_ns)
-        self._job_messenger = JobMessenger(me, "pj", router.pace)
+        self._messenger: Messenger[FileMessage] = Messenger(
+            me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, lifetime_ns
+        )
+        self._job_messenger = JobMessenger(me, PacketLabel.PUBLISH_REPLIES, router.pace)
         self._made: dict[str, _Made] = {}
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}

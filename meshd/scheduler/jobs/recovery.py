@@ -50,6 +50,7 @@ from protocols.bounds import SPLIT_PARTS_MAX
 from protocols.codecs import GUARD, RECOVERY
 from protocols.errors import ProtocolError
 from protocols.guard import AppendRows
+from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
 from protocols.recovery import (
     RECOVERY_PORT,
@@ -130,7 +131,7 @@ class JobRecovery:
         self._store = scheduler.coordinator.store
         self._stored = stored
         lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger = Messenger(me, "rc", RECOVERY_PORT, RECOVERY, lifetime_ns)
+        self._messenger = Messenger(me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, lifetime_ns)
         self.restored_at: Instant | None = None
         self._inquiries: dict[JobId, _Inquiry] = {}
         self._polls = Timers[JobId]()

@@ -31,6 +31,7 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols import abilities
 from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs, Requester
+from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
 REMOVAL_ROW = "removal/"
@@ -83,7 +84,7 @@ class JobRemovals:
         self._sink = sink
         self._ownership = ownership
         self.log = RemovalLog()
-        self._messenger = JobMessenger(me, "rm", router.pace)
+        self._messenger = JobMessenger(me, PacketLabel.JOB_REMOVALS, router.pace)
         self._pending: dict[NodeId, dict[JobId, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self._tries: dict[NodeId, int] = {}

@@ -111,6 +111,7 @@ from protocols.job import (
     Steal,
     Yield,
 )
+from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
 from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 
@@ -193,7 +194,7 @@ class Scheduler:
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
         )
         """The part that hosts child jobs, or None outside a lattice."""
-        self._messenger = JobMessenger(me, "y", router.pace)
+        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, router.pace)
         self._handlers = self._message_handlers()
         self.led_elsewhere: dict[JobId, tuple[JobView, NodeId]] = {}
         """The restored jobs that run without this node, each with its leader (see `recovery`)."""

@@ -54,6 +54,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V4_WORK_S_MAX
 from protocols.job import Bid, Probe
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 NODES_MAX = 1 << 20
@@ -107,7 +108,7 @@ class ResourceBroker:
         self._loads = loads
         self.transfer_costs = transfer_costs
         self._constraints = constraints
-        self._messenger = JobMessenger(me, "m", pace)
+        self._messenger = JobMessenger(me, PacketLabel.BROKER, pace)
         self._auctioneer = Auctioneer(rng, pace)
         self._estimates = estimates or RuntimeEstimates()
         self._candidates = CandidateCache()

@@ -14,6 +14,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.codecs import Codec
 from protocols.forward import PacketIds
 from protocols.job import JobMessage
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -40,12 +41,12 @@ class Messenger(Generic[T]):
 
     Args:
         me: This node's id.
-        use: A short tag that keeps this component's packet ids distinct from those of others.
+        use: The label that keeps this component's packet ids distinct from those of others.
         lifetime_ns: Time after which an undelivered message is dropped.
     """
 
     def __init__(
-        self, me: NodeId, use: str, port: str, codec: Codec[T], lifetime_ns: Duration
+        self, me: NodeId, use: PacketLabel, port: str, codec: Codec[T], lifetime_ns: Duration
     ) -> None:
         self._ids = PacketIds(me, use)
         self._port = port
@@ -93,7 +94,7 @@ class JobMessenger(Messenger[JobMessage]):
         pace: Stretches the lifetime of messages and the interval between repeated replies.
     """
 
-    def __init__(self, me: NodeId, use: str, pace: Pace = REAL_TIME) -> None:
+    def __init__(self, me: NodeId, use: PacketLabel, pace: Pace = REAL_TIME) -> None:
         super().__init__(me, use, JOB_PORT, protocols.JOB, pace.stretch(MESSAGE_LIFETIME_NS))
         self._answer_gap_ns = pace.stretch(ANSWER_GAP_NS)
         self._answered: OrderedDict[tuple[NodeId, JobMessage], Instant] = OrderedDict()

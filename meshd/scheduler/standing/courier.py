@@ -9,6 +9,7 @@ from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.forward import PacketIds
+from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.standing import StandingMessage
 from protocols.types import SECOND, Cid, Instant, NodeId
@@ -30,10 +31,10 @@ class Courier:
     """Builds the packets that one side of standing jobs sends to the other side's `port`.
 
     Args:
-        use: A short tag that keeps this side's packet ids distinct from those of other machines.
+        use: The label that keeps this side's packet ids distinct from those of other machines.
     """
 
-    def __init__(self, me: NodeId, use: str, port: str, router: Router) -> None:
+    def __init__(self, me: NodeId, use: PacketLabel, port: str, router: Router) -> None:
         self._me = me
         self._port = port
         self._router = router

@@ -55,6 +55,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.packet_labels import PacketLabel
 from protocols.platforms import image_for
 from protocols.standing import (
     ORDER_PORT,
@@ -107,7 +108,7 @@ class StandingMember:
         self._files = files
         self._stored = blobs.pins
         self._pace = router.pace
-        self._courier = Courier(me, "n", OUTCOME_PORT, router)
+        self._courier = Courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
         self._removals = Removals(me, files, scheduler, self._duties.values)
         self._tasks = Tasks(me, router, scheduler, blobs, self._removals)

@@ -58,6 +58,7 @@ from protocols import abilities
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import ProtocolError
 from protocols.job import URGENT_PRIORITY
+from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
 from protocols.reservations import without_reservations
 from protocols.standing import (
@@ -108,7 +109,7 @@ class StandingOrigin:
         self._router = router
         self._trust = trust
         self._pace = router.pace
-        self._courier = Courier(me, "q", ORDER_PORT, router)
+        self._courier = Courier(me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router)
         self._collection = Collection(me, router, trust, stored, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}

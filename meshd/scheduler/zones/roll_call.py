@@ -34,6 +34,7 @@ from meshd.scheduler.zones.layout import AGGREGATORS, ROUND_NS, ZoneLayout
 from meshd.scheduler.zones.liveness import CLOCK_ERROR_NS, LivenessMap, oldest_versions
 from protocols.errors import ProtocolError
 from protocols.forward import site_address
+from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon
 from protocols.types import Instant, NodeId
 from protocols.zones import (
@@ -100,7 +101,9 @@ class RollCalls:
         self._is_active = is_active
         self._round_ns = router.pace.stretch(ROUND_NS)
         lifetime_ns = router.pace.stretch(ZONE_MESSAGE_NS)
-        self._messenger = Messenger(me, "z", ZONE_PORT, protocols.ZONE, lifetime_ns)
+        self._messenger = Messenger(
+            me, PacketLabel.ROLL_CALLS, ZONE_PORT, protocols.ZONE, lifetime_ns
+        )
         self.directory = ZoneDirectory(layout, self._messenger, router.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None

@@ -25,6 +25,7 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.layout import ZoneLayout
 from protocols.forward import PacketIds, site_address
 from protocols.jobspec import PlacementSpec, RegionSpec
+from protocols.packet_labels import PacketLabel
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 SAMPLED_DISTRICTS = 4
@@ -64,14 +65,21 @@ class Scout:
     """Suggests far satellites for some work, and looks them up. It never changes its node.
 
     Args:
-        use: A short tag that keeps this scout's packet ids distinct from those of others.
+        use: The label that keeps this scout's packet ids distinct from those of others.
         zones: The node's zone summaries, or None if the node knows all others and needs no scout.
+        instance: A few characters that tell apart several scouts with the same label.
     """
 
     def __init__(
-        self, me: NodeId, use: str, router: Router, zones: ZoneDirectory | None, rng: Random
+        self,
+        me: NodeId,
+        use: PacketLabel,
+        router: Router,
+        zones: ZoneDirectory | None,
+        rng: Random,
+        instance: str = "",
     ) -> None:
-        self._ids = PacketIds(me, use)
+        self._ids = PacketIds(me, use, instance=instance)
         self._router = router
         self._zones = zones
         self._rng = rng

@@ -24,6 +24,7 @@ from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.guard import CheckpointAvailable
 from protocols.job import CheckpointSaved, CheckpointStored
+from protocols.packet_labels import PacketLabel
 from protocols.types import Cid, Instant, JobId, NodeId
 
 
@@ -43,7 +44,7 @@ class Checkpoints:
         """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
         self._senders: dict[tuple[JobId, int], tuple[NodeId, int]] = {}
         """The holder and the epoch of each arriving checkpoint that is to be acknowledged."""
-        self._messenger = JobMessenger(me, "ck", pace)
+        self._messenger = JobMessenger(me, PacketLabel.CHECKPOINTS, pace)
 
     def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
         """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""

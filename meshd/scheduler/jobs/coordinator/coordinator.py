@@ -97,6 +97,7 @@ from protocols.job import (
     ShardMessage,
     Yield,
 )
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 JOBS_MAX = 10_000
@@ -160,7 +161,7 @@ class JobCoordinator:
         """The strict submissions that are not durable yet."""
         self._pinning: dict[Cid, dict[JobId, None]] = {}
         """The jobs whose requests for each blob have neither succeeded nor failed yet."""
-        self.scout = scout = Scout(me, "o", router, zones, rng)
+        self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self._splitter = (
             None
             if zones is None

@@ -63,6 +63,7 @@ from protocols.job import (
     Offer,
     Release,
 )
+from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
@@ -107,7 +108,7 @@ class LeaseGrants:
         self._constraints = PlacementConstraints(router)
         self._deadlines = LeaseDeadlines(me, router, loads)
         self.checkpoints = Checkpoints(me, store, replicator, router.pace)
-        self._messenger = JobMessenger(me, "j", router.pace)
+        self._messenger = JobMessenger(me, PacketLabel.LEASES, router.pace)
         self._held_inputs = HeldInputs(router)
         self._publishing = Publishing(me, router.pace)
         self._redirected: tuple[Instant, NodeId, JobId] | None = None

@@ -11,6 +11,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.placement.messenger import ANSWER_GAP_NS, MESSAGE_LIFETIME_NS, Messenger
 from protocols.codecs import FILE
 from protocols.files import FILE_PORT, FileMessage, PublishOutputs
+from protocols.packet_labels import PacketLabel
 from protocols.types import Instant, JobId, NodeId
 
 PUBLISHING_MAX = 65_536
@@ -22,7 +23,9 @@ class Publishing:
 
     def __init__(self, me: NodeId, pace: Pace) -> None:
         lifetime_ns = pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger: Messenger[FileMessage] = Messenger(me, "pr", FILE_PORT, FILE, lifetime_ns)
+        self._messenger: Messenger[FileMessage] = Messenger(
+            me, PacketLabel.PUBLISH_REQUESTS, FILE_PORT, FILE, lifetime_ns
+        )
         self._gap_ns = pace.stretch(ANSWER_GAP_NS)
         self._asked_at: dict[tuple[JobId, int, int], Instant | None] = {}
         """The time of the latest request for each lease, or None once its files are published."""

@@ -48,6 +48,7 @@ from protocols.children import (
 from protocols.features import features_of
 from protocols.forward import addressed_site, site_address
 from protocols.job import ResultStored
+from protocols.packet_labels import PacketLabel
 from protocols.reservations import reservations_of, without_reservations
 from protocols.types import SECOND, Instant, NodeId
 
@@ -103,7 +104,9 @@ class Splitter:
         self._scout = scout
         self._rng = rng
         lifetime_ns = self._pace.stretch(CHILD_MESSAGE_NS)
-        self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, lifetime_ns)
+        self._messenger = Messenger(
+            me, PacketLabel.SPLITTER, CHILD_PORT, protocols.CHILD, lifetime_ns
+        )
 
     def takes(self, job: ActiveJob) -> bool:
         """Return whether a job runs in children, and make it do so from now on if it should."""

@@ -76,6 +76,7 @@ from protocols.guard import (
 )
 from protocols.job import Traffic
 from protocols.jobspec import JobSpec
+from protocols.packet_labels import PacketLabel
 from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
@@ -206,7 +207,9 @@ class JobReplicator:
         self._loads = loads
         self._pace = router.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, lifetime_ns)
+        self._messenger = Messenger(
+            me, PacketLabel.REPLICATION, GUARD_PORT, protocols.GUARD, lifetime_ns
+        )
         self._table = ReplicaTable(me)
         self.replicas = self._table.replicas
         self.live = self._table.live

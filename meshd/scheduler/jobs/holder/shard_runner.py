@@ -72,6 +72,7 @@ from protocols.job import (
     inputs_digest,
 )
 from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
+from protocols.packet_labels import PacketLabel
 from protocols.platforms import best_platform, image_for, platform_in
 from protocols.record import Beacon, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
@@ -136,7 +137,7 @@ class ShardRunner:
         self.supply = supply or Mains()
         self._receipts = receipts
         self._health = health or LocalHealth()
-        self._messenger = JobMessenger(me, "h", pace)
+        self._messenger = JobMessenger(me, PacketLabel.SHARD_RUNNER, pace)
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)

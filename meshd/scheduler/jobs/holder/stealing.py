@@ -24,6 +24,7 @@ from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.slot_plan import Size, total_size
 from protocols.job import Offer, Steal, Yield
+from protocols.packet_labels import PacketLabel
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 VICTIMS_MAX = 40
@@ -74,7 +75,7 @@ class WorkStealing:
         self._runner = runner
         self._pace = pace
         self._outages = outages or Outages(me)
-        self._messenger = JobMessenger(me, "t", pace)
+        self._messenger = JobMessenger(me, PacketLabel.WORK_STEALING, pace)
         self._free = 0
         """Number of free slots at the last review, or 0 if no queue was known then."""
         self._queues_begun = 0

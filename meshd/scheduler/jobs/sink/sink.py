@@ -29,6 +29,7 @@ from protocols.job import (
     ResultUnavailable,
 )
 from protocols.jobspec import DEFAULT_PRIORITY
+from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 RESULTS_MAX = 1_000_000
@@ -80,7 +81,7 @@ class Sink:
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
         self._take_byte_hops = take_byte_hops
-        self._messenger = JobMessenger(me, "s", pace)
+        self._messenger = JobMessenger(me, PacketLabel.SINK, pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
         self._identities = IdentityIndex()
