@@ -26,6 +26,10 @@ class Timers(Generic[Key]):
     def __contains__(self, key: Key) -> bool:
         return key in self._live
 
+    def get(self, key: Key) -> Instant | None:
+        """Return the deadline of a key, or None if it has no timer."""
+        return self._live[key][0] if key in self._live else None
+
     def set(self, key: Key, at: Instant | None) -> None:
         """Replace the deadline of a key. None cancels its timer."""
         if at is None:

@@ -52,6 +52,10 @@ class Pace:
         """Return the mission time that leaves software at least `wait_ns` of real time."""
         return wait_ns * self.factor
 
+    def real_ns(self, mission_ns: Duration) -> Duration:
+        """Return the real time in which some mission time passes: the inverse of `stretch`."""
+        return mission_ns // self.factor
+
 
 REAL_TIME = Pace()
 """The pace of a clock that runs no faster than real time, and of every simulated node."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from random import Random
-from typing import TypeAlias, cast, get_args
+from typing import Any, TypeAlias, cast, get_args
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import Pace
@@ -59,6 +59,7 @@ from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
 from meshd.network.membership.renewals import CertificateRenewals
 from meshd.network.membership.sky_switch import SkySwitch
+from meshd.network.retries import RETURN_EVENTS, RetryQueue
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.stored_rows import check_rows
@@ -252,6 +253,7 @@ class Node:
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
         self._machines = self._all_machines()
+        self._retry_queues = self._all_retry_queues()
         self._earliest: Instant | None = None
         self._use_only(_PARTS[: len(self._machines)])
         self._day_ends_at: Instant = 0
@@ -341,6 +343,19 @@ class Node:
             self.health,
             self.recovery,
             *([self.roll_calls] if self.roll_calls else []),
+        )
+
+    def _all_retry_queues(self) -> tuple[tuple[Part, RetryQueue[Any, Any]], ...]:
+        """Return each retry queue, with the machine whose deadline includes the queue's."""
+        return (
+            (Part.LISTINGS, self.listings.retries),
+            (Part.SCHEDULER, self.scheduler.removals.retries),
+            (Part.STANDING, self.standing.retries),
+            (Part.STANDING_MEMBER, self.standing_member.retries),
+            (Part.PUBLICATIONS, self.publications.unsettled.retries),
+            (Part.RENEWALS, self.renewals.retries),
+            (Part.RECOVERY, self.recovery.questions),
+            (Part.RECOVERY, self.recovery.polls),
         )
 
     def _is_neighbour(self, node: NodeId) -> bool:
@@ -502,6 +517,11 @@ class Node:
             effects = self._machines[part].handle(event, now)
             if effects:
                 joined += self._dispatch_signals(effects, now)
+        if kind in RETURN_EVENTS:
+            for part, queue in self._retry_queues:
+                if queue.awaited:
+                    self._touched |= 1 << part
+                    queue.on_event(event, now)
         return joined
 
     def _dispatch_signals(self, effects: list[Effect], now: Instant) -> list[Effect]:

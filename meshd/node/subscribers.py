@@ -176,7 +176,7 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
     for kind in (BlobStored, BlobDamaged):
         table[kind] = (*table[kind], Part.FILES)
     renewals = (RenewalWanted, RenewalOffered)
-    for kind in (*renewals, Started, PayloadArrived, StatementAccepted, LinkReady):
+    for kind in (*renewals, Started, PayloadArrived, StatementAccepted):
         table[kind] = (*table.get(kind, ()), Part.RENEWALS)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
@@ -342,5 +342,5 @@ def _standing_subscribers() -> _Subscribers:
         **dict.fromkeys((Started, PayloadArrived), (origin, member)),
         **dict.fromkeys((BlobStored, BlobFailed, BlobDamaged), (origin, member)),
         **dict.fromkeys((*commands, StandingResultsReleased, StatementAccepted), (origin,)),
-        **dict.fromkeys((FileAdded, ReportJob, LinkReady, TrustRevoked), (member,)),
+        **dict.fromkeys((FileAdded, ReportJob, TrustRevoked), (member,)),
     }

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import FilePublished, FilesWanted, PayloadOffered
-from meshd.network.files.listings import FileListings
+from meshd.network.courier import Courier
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.cid import cid_of
-from protocols.files import PublishedFile
+from protocols.files import FileChanges, ListFiles, PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, JobId
 from sim.world import World
@@ -46,13 +46,15 @@ def passes() -> World:
 def sent(monkeypatch) -> list[PayloadOffered]:
     """Collect the requests and replies about files that any node sends."""
     offers: list[PayloadOffered] = []
-    send = FileListings._send
+    send = Courier.send
 
-    def noted(*arguments):
-        offers.append(send(*arguments))
-        return offers[-1]
+    def noted(courier, node, message, *times):
+        offer = send(courier, node, message, *times)
+        if isinstance(message, ListFiles | FileChanges):
+            offers.append(offer)
+        return offer
 
-    monkeypatch.setattr(FileListings, "_send", noted)
+    monkeypatch.setattr(Courier, "send", noted)
     return offers
 
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import takewhile
 
+from meshd.base.waits import Backoff
 from meshd.core import (
     Effect,
     Event,
@@ -21,7 +22,6 @@ from meshd.core import (
     NodeForgotten,
     Note,
     PayloadArrived,
-    PayloadOffered,
     Persist,
     RosterLoaded,
     Started,
@@ -30,19 +30,21 @@ from meshd.core import (
     TrustRevoked,
 )
 from meshd.core.refusals import refusal
+from meshd.network.courier import Courier
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
+from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
+from meshd.routing.tolerances import PLACEMENT
 from protocols import abilities
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES
 from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles, PublishedFile
-from protocols.forward import PacketIds
 from protocols.packet_labels import PacketLabel
+from protocols.priority import Priority
 from protocols.record import Presence
-from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, SECOND, Instant, NodeId
 
 LISTED_ROW = "listed/"
 """Key prefix of the stored rows of other nodes' files. The node's id and the name follow."""
@@ -55,10 +57,6 @@ EXCLUDED_ROW = "listing-excluded/"
 
 POLL_NS = 60 * SECOND
 """Interval at which a follower asks a node that is in contact for changes to its files."""
-
-TRANSIT_NS = 30 * SECOND
-"""Lifetime of a request or a reply, beyond the time that its predicted path takes."""
-
 
 SILENT_NS = 30 * 24 * HOUR
 """Time without a reply after which the files of a node that cannot be reached are forgotten."""
@@ -79,8 +77,6 @@ class FileListing:
     """
     cursor: Instant = 0
     """The time up to which changes have been applied, and after which the next are asked for."""
-    ask_at: Instant = 0
-    """The time of the next request. Until then, an earlier one may still be on its way."""
     asked_at: Instant = 0
     """The steady time of the first request since the last complete reply, or 0 if there is none."""
     is_awaited: bool = False
@@ -103,7 +99,15 @@ class FileListings:
         self._me = me
         self._router = router
         self._own = own
-        self._ids = PacketIds(me, PacketLabel.FILE_LISTINGS)
+        self._courier = Courier(
+            me, PacketLabel.FILE_LISTINGS, FILE_PORT, FILE, router, Priority.INTERACTIVE
+        )
+        real_ns = max(router.pace.real_ns(POLL_NS), SECOND)
+        self._poll_ns = router.pace.stretch(real_ns)
+        """The interval between requests, which is a real second at a high speed."""
+        self.retries: RetryQueue[NodeId, FileMessage] = RetryQueue(
+            self._courier, Backoff(real_ns, real_ns)
+        )
         self._listings: dict[NodeId, FileListing] = {}
         self._is_following = False
 
@@ -130,13 +134,10 @@ class FileListings:
                 return []
             case _:
                 assert isinstance(event, TimerFired)
-                due = sorted(node for node, each in self._listings.items() if each.ask_at <= now)
-                return [effect for node in due for effect in self._ask(node, now)]
+                return [each for node in self.retries.due(now) for each in self._ask(node, now)]
 
     def next_deadline(self) -> Instant | None:
-        if not self._is_following:
-            return None
-        return min((listing.ask_at for listing in self._listings.values()), default=None)
+        return self.retries.next_deadline() if self._is_following else None
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         files: dict[NodeId, list[bytes]] = defaultdict(list)
@@ -160,6 +161,7 @@ class FileListings:
     def _listing(self, node: NodeId) -> FileListing:
         if node not in self._listings:
             self._listings[node] = FileListing(FileTable(f"{LISTED_ROW}{node}/"))
+            self.retries.add(node, 0)
         return self._listings[node]
 
     def _on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
@@ -195,6 +197,7 @@ class FileListings:
         if listing is None:
             return []
         listing.is_awaited = False
+        self.retries.remove(node)
         removals = map(listing.table.remove, list(listing.table.files))
         return [*removals, *unmarked, Persist(LISTING_ROW + node, None)]
 
@@ -215,15 +218,11 @@ class FileListings:
             nodes = {*filter(self._says_it_has_files, members), *self._listings}
         effects: list[Effect] = []
         for node in sorted(nodes - {self._me}):
-            is_due = self._listing(node).ask_at <= now
+            self._listing(node)
+            is_due = (self.retries.due_at(node) or now) <= now
             if is_due or self._router.is_reachable(node, now, PLACEMENT):
                 effects += self._ask(node, now)
         return effects
-
-    @property
-    def _poll_ns(self) -> Duration:
-        """The interval between requests, which is a real second at a high speed."""
-        return max(POLL_NS, self._router.pace.stretch(SECOND))
 
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a request that waits for the next contact, and schedule the one after it."""
@@ -232,18 +231,10 @@ class FileListings:
         trip = None if listing.is_excluded else self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
-            listing.ask_at = now + self._poll_ns
+            self.retries.send(node, [node], None, now)
             return self._forget(node) if 0 < listing.as_of < steady - SILENT_NS else []
-        there, back = trip
         listing.asked_at = listing.asked_at or steady
-        listing.ask_at = back.arrive + self._poll_ns
-        return [self._send(node, ListFiles(listing.cursor), there.arrive, now)]
-
-    def _send(self, node: NodeId, message: FileMessage, arrive: Instant, now: Instant) -> Effect:
-        lifetime_ns = arrive - now + self._router.pace.stretch(TRANSIT_NS)
-        lifetime_ns += PASS_TOLERANCE_NS if PLACEMENT.is_gap(arrive - now) else 0
-        packet = self._ids.next(now)
-        return PayloadOffered(packet, node, FILE_PORT, FILE.encode(message), lifetime_ns)
+        return self.retries.send(node, [node], ListFiles(listing.cursor), now)
 
     # --- replies ----------------------------------------------------------------------------------
 
@@ -254,9 +245,7 @@ class FileListings:
         except ProtocolError as error:
             return [refusal(node, error)]
         if isinstance(message, ListFiles):
-            path = self._router.predict(self._me, node, now)
-            changes = self._changes_for(node, message.after, now)
-            return [self._send(node, changes, path.arrive if path else now, now)]
+            return [self._courier.send(node, self._changes_for(node, message.after, now), now)]
         listing = self._listings.get(node)
         if listing is None or listing.is_excluded or not isinstance(message, FileChanges):
             return []
@@ -264,7 +253,7 @@ class FileListings:
         is_later = message.checksum is not None and message.after < listing.cursor < message.until
         if message.after != listing.cursor and not is_later:
             return []
-        listing.ask_at = min(listing.ask_at, now + self._poll_ns)  # Its pass may have come early.
+        self.retries.add(node, now + self._poll_ns)
         if not self._has_room(listing, message):
             listing.is_awaited = False
             return [Note("listings-full", {"node": node, "max": LISTED_MAX})]

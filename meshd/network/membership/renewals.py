@@ -20,7 +20,6 @@ from meshd.base.waits import Backoff
 from meshd.core import (
     Effect,
     Event,
-    LinkReady,
     NodeLocated,
     Note,
     PayloadArrived,
@@ -36,18 +35,17 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.trust.certificates import is_same_grant, renews
 from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
+from meshd.network.courier import Courier
+from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols import abilities
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.errors import MeshError, ProtocolError
-from protocols.forward import PacketIds
 from protocols.outage import SCHEDULE_TTL_NS
 from protocols.packet_labels import PacketLabel
-from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.renewal import RENEWAL_PORT, Renewal, RenewalAnswer, RenewalMessage
-from protocols.types import HOUR, SECOND, Duration, Instant, NodeId, PacketId
+from protocols.types import HOUR, SECOND, Instant, NodeId, PacketId
 
 RENEWAL_ROW = "renewal/"
 """Prefix of the storage key of a `RenewalRow`. The id of its node follows it."""
@@ -57,9 +55,6 @@ RENEWALS_MAX = 16_384
 
 RETRY_BACKOFF = Backoff(10 * SECOND, 6 * HOUR)
 """Time, beyond the predicted round trip, to wait for an answer before retransmitting."""
-
-BURST = 32
-"""Number of renewals that are sent in one second, so that a fleet's do not fill the queues."""
 
 RenewalState: TypeAlias = Literal["waiting", "refused", "renewed"]
 """The progress of a renewal. One that was refused is still retried if the cause can pass."""
@@ -80,7 +75,6 @@ class HeldRenewal:
 
     row: RenewalRow
     certificate: Certificate
-    tries: int = 0
     code: str = ""
     """The error code in the node's latest answer, or "" if there was none."""
 
@@ -102,12 +96,11 @@ class CertificateRenewals:
         self._me = me
         self._router = router
         self._trust = trust
-        self._ids = PacketIds(me, PacketLabel.CERTIFICATE_RENEWALS)
+        self._courier = Courier(
+            me, PacketLabel.CERTIFICATE_RENEWALS, RENEWAL_PORT, protocols.RENEWAL, router
+        )
         self.held: dict[NodeId, HeldRenewal] = {}
-        self._send_at: dict[NodeId, Instant] = {}
-        """The time at which each undelivered renewal is sent next."""
-        self._wake_at: Instant | None = None
-        """A time at or before which the next renewal is due."""
+        self.retries: RetryQueue[NodeId, RenewalMessage] = RetryQueue(self._courier, RETRY_BACKOFF)
         self._uncommitted: SignedCertificate | None = None
         """A renewal of this node's own certificate that may not be on disk yet."""
         self._barrier: PacketId | None = None
@@ -137,7 +130,7 @@ class CertificateRenewals:
             raise MeshError("renewals-full", message)
 
     def next_deadline(self) -> Instant | None:
-        return self._wake_at
+        return self.retries.next_deadline()
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -145,8 +138,6 @@ class CertificateRenewals:
                 return self._on_payload(event, now)
             case StatementAccepted(author=node, body=Presence() as presence) if node in self.held:
                 return self._on_presence(node, presence, now)
-            case LinkReady(node=node) if node in self._send_at:
-                self._send_soon(node, now)
             case RenewalWanted(certificate=sealed):
                 return self._hold(sealed, now)
             case RenewalOffered(certificate=sealed):
@@ -175,17 +166,6 @@ class CertificateRenewals:
         held.code = message.code
         return [] if message.code else self._set_delivered(held, now, is_delivered=True)
 
-    def _packet(
-        self, node: NodeId, message: RenewalMessage, now: Instant, margin_ns: Duration = 0
-    ) -> PayloadOffered:
-        """Return a packet that can wait in custody for a round trip, a margin and a late pass."""
-        trip = self._router.round_trip(node, now)
-        lifetime_ns = (trip[1].arrive - now if trip else 0) + margin_ns + PASS_TOLERANCE_NS
-        payload = protocols.RENEWAL.encode(message)
-        return PayloadOffered(
-            self._ids.next(now), node, RENEWAL_PORT, payload, lifetime_ns, priority=Priority.CONTROL
-        )
-
     # --- the renewals that this node delivers -----------------------------------------------------
 
     def _hold(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
@@ -208,7 +188,7 @@ class CertificateRenewals:
         self.held[node] = held
         self._trust.renewals[node] = held.row.certificate
         if not held.row.is_delivered:
-            self._send_by(node, now)
+            self.retries.add(node, now)
 
     def _obstacle(self, certificate: Certificate) -> str:
         """Return the error code if a renewal's node is known to be unable to use it, or else ""."""
@@ -234,45 +214,30 @@ class CertificateRenewals:
     ) -> list[Effect]:
         node = held.certificate.node
         if is_delivered:
-            self._send_at.pop(node, None)
-            held.tries = 0
+            self.retries.remove(node)
             held.code = ""
-        else:
-            self._send_soon(node, now)
+        elif node not in self.retries:  # Its next presence may already show the renewal.
+            self.retries.add(node, now + self._router.pace.stretch(RETRY_BACKOFF.first_ns))
         if held.row.is_delivered == is_delivered:
             return []
         held.row = replace(held.row, is_delivered=is_delivered)
         notes = [Note("renewal-delivered", {"node": node})] if is_delivered else []
         return [_persist(held), *notes]
 
-    def _send_soon(self, node: NodeId, now: Instant) -> None:
-        """Retransmit to a node that is in reach, unless a copy in custody is answered first."""
-        self._send_by(node, now + self._router.pace.stretch(RETRY_BACKOFF.first_ns))
-
-    def _send_by(self, node: NodeId, at: Instant) -> None:
-        self._send_at[node] = min(at, self._send_at.get(node, at))
-        self._wake_at = at if self._wake_at is None else min(at, self._wake_at)
-
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self._forget_expired(now)
-        due = sorted((at, node) for node, at in self._send_at.items() if at <= now)
-        for _, node in due[:BURST]:
+        for node in self.retries.due(now):
             effects += self._send(self.held[node], now)
-        earliest = min(self._send_at.values(), default=None)
-        self._wake_at = None if earliest is None else max(earliest, now + SECOND)
         return effects
 
     def _send(self, held: HeldRenewal, now: Instant) -> list[Effect]:
         """Send a renewal and set its timeout. After an obstacle, only a presence resumes this."""
         node = held.certificate.node
         if self._obstacle(held.certificate):
-            del self._send_at[node]
+            self.retries.remove(node)
             return []
-        backoff_ns = self._router.pace.stretch(RETRY_BACKOFF.delay_ns(held.tries))
-        held.tries += 1
-        packet = self._packet(node, Renewal(held.row.certificate), now, backoff_ns)
-        self._send_at[node] = now + packet.lifetime_ns - PASS_TOLERANCE_NS
-        return [*self._locate(held.certificate), packet]
+        sent = self.retries.send(node, [node], Renewal(held.row.certificate), now)
+        return [*self._locate(held.certificate), *sent]
 
     def _locate(self, certificate: Certificate) -> list[Effect]:
         """Tell a lattice's router the site of a far node, for which the certificate vouches."""
@@ -290,7 +255,7 @@ class CertificateRenewals:
         expired = self._expired(now)
         for node in expired:
             del self.held[node], self._trust.renewals[node]
-            self._send_at.pop(node, None)
+            self.retries.remove(node)
         return [Persist(RENEWAL_ROW + node, None) for node in expired]
 
     # --- this node's own certificate --------------------------------------------------------------
@@ -307,7 +272,7 @@ class CertificateRenewals:
         except ProtocolError as error:
             effects = [refusal(source, error)]
             answer = replace(answer, code=error.code)
-        return [*effects, self._packet(source, answer, now)]
+        return [*effects, self._courier.send(source, answer, now)]
 
     def _on_offer_in_refusal(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
         """Store a renewal that came with a `Bye`, whose sender need not be a member of the mesh."""
@@ -336,7 +301,7 @@ class CertificateRenewals:
         effects: list[Effect] = [Persist(CERTIFICATE_ROW, msgpack.encode(sealed))]
         if sealed != self._trust.policy.certificate:
             self._uncommitted = sealed
-            self._barrier = self._ids.next(now)
+            self._barrier = self._courier.ids.next(now)
             effects.append(PayloadOffered(self._barrier, self._me, RENEWAL_PORT, b"", HOUR))
         return effects
 

@@ -28,6 +28,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.holder.held_shard import Lease
@@ -41,16 +42,15 @@ from meshd.scheduler.jobs.unsettled import (
     UnsettledPublications,
     publication_rows,
 )
-from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, JobMessenger, Messenger
+from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols import abilities
-from protocols.codecs import FILE
+from protocols.codecs import FILE, JOB
 from protocols.errors import ProtocolError
 from protocols.files import (
     CHANGES_MAX,
     FILE_PORT,
     AskDelivered,
     CopyOutputs,
-    FileMessage,
     OutputFile,
     OutputsCopied,
     OutputsSettled,
@@ -119,24 +119,19 @@ class Publications:
         self._router = router
         self._scheduler = scheduler
         self._files = files
-        lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger: Messenger[FileMessage] = Messenger(
-            me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, lifetime_ns
-        )
-        self._job_messenger = JobMessenger(me, PacketLabel.PUBLISH_REPLIES, router.pace)
+        self._courier = Courier(me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, router)
+        self._job_courier = Courier(me, PacketLabel.PUBLISH_REPLIES, JOB_PORT, JOB, router)
         self._made: dict[str, _Made] = {}
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}
-        self.unsettled = UnsettledPublications(
-            me, router, scheduler.gaps, files, self._send, self._is_refused
-        )
+        self.unsettled = UnsettledPublications(me, router, files, self._courier, self._is_refused)
 
     def view(self) -> tuple[UnsettledOutputs, ...]:
         """Return the publications that are in doubt."""
         return self.unsettled.in_doubt()
 
     def next_deadline(self) -> Instant | None:
-        return self.unsettled.next_deadline()
+        return self.unsettled.retries.next_deadline()
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -173,13 +168,10 @@ class Publications:
             case OutputsCopied():
                 return self._on_copied(source, message, now)
             case AskDelivered() if answer := self._answer(message):
-                return [self._send(source, answer, now)]
+                return [self._courier.send(source, answer, now)]
             case OutputsSettled():
                 return self.unsettled.on_answer(source, message, now)
         return []
-
-    def _send(self, node: NodeId, message: FileMessage, now: Instant) -> Effect:
-        return self._scheduler.gaps.outlast(self._messenger.send(node, message, now), now)
 
     # --- the node that made the files -----------------------------------------------------------
 
@@ -204,7 +196,7 @@ class Publications:
         for made in [self._made.pop(run) for run in runs if run not in held]:
             effects += [BlobUnwanted(file.cid) for file in made.files]
             if made.outputs is not None:
-                self.unsettled.ask_now((made.outputs, 0), now)
+                effects += self.unsettled.ask_now((made.outputs, 0), now)
         return effects
 
     def _on_accepted(self, source: NodeId, request: PublishOutputs, now: Instant) -> list[Effect]:
@@ -273,7 +265,7 @@ class Publications:
                     made.listing,
                     made.lost_sinks or None,
                 )
-                return [self._send(made.second, request, now)]
+                return [self._courier.send(made.second, request, now)]
             if not made.refusals and self._possible_holders():
                 return []  # They are all out of reach. The coordinator will ask again.
             code = "no-second-holder"
@@ -319,7 +311,7 @@ class Publications:
         return ""
 
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
-        return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
+        return self._job_courier.send(node, reply, now)
 
     def _possible_holders(self) -> list[NodeId]:
         """Return the other known nodes of this operator whose release can keep a second copy."""
@@ -371,7 +363,7 @@ class Publications:
             return []
         code = self._scheduler.runner.child_refusal(maker)
         if code or len(self._copies) >= COPIES_MAX:
-            return [self._send(maker, OutputsCopied(*key, code or "fetches-full"), now)]
+            return [self._courier.send(maker, OutputsCopied(*key, code or "fetches-full"), now)]
         cids = sorted({file.cid for file in request.files})
         self._copies[key] = _Copy(request, set(cids))
         return [BlobWanted(cid, maker, COPY_FETCH_NS) for cid in cids]
@@ -407,7 +399,7 @@ class Publications:
             )
             effects = self.unsettled.publish(publication, _run_of(request), now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
-        return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
+        return [*effects, *map(BlobUnwanted, copy.fetched), self._courier.send(maker, reply, now)]
 
     def _copy_refusal(self, request: CopyOutputs) -> str:
         """Return why a page that has been fetched cannot be published, or "" if it can.

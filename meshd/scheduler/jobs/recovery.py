@@ -15,7 +15,6 @@ from dataclasses import replace as copy_with
 from msgspec import json, msgpack
 from msgspec.structs import replace
 
-from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
 from meshd.core import (
     BlobUnwanted,
@@ -32,6 +31,8 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
+from meshd.network.courier import Courier
+from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, next_attempt
 from meshd.scheduler.jobs.coordinator.store import persist_first
@@ -43,7 +44,6 @@ from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unk
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
 from meshd.scheduler.placement.constraints import operator_of
-from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, Messenger
 from meshd.scheduler.replication.state import END_KEY
 from protocols import abilities
 from protocols.bounds import SPLIT_PARTS_MAX
@@ -62,13 +62,10 @@ from protocols.recovery import (
     RecordPage,
     RecoveryMessage,
 )
-from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 INQUIRY_BACKOFF = Backoff(2 * SECOND, 10 * MINUTE)
 """Delay before a restored node repeats a question about its jobs."""
-
-SPACING_NS = 20 * MILLISECOND
-"""Time that each job or node adds to a round of questions, which limits their rate."""
 
 FIRST_ANSWERS_NS = 5 * SECOND
 """Time after a restored node's start for which a retry waits for other nodes' answers."""
@@ -90,8 +87,6 @@ class _Inquiry:
     job: JobId
     sources: dict[NodeId, None]
     """The nodes that may have the record of the latest attempt."""
-    polls: int = 0
-    """Number of polls since a leader last answered or a page last arrived."""
     pages: list[RecordPage] = field(default_factory=list)
     """The first pages of the ended record, which is the same at every guardian."""
     pins: list[Cid] = field(default_factory=list)
@@ -105,14 +100,6 @@ class _Inquiry:
             self.sources.pop(node, None)
             self.sources[node] = None
         self.sources = dict.fromkeys(list(self.sources)[-SOURCES_MAX:])
-
-
-@dataclass(slots=True)
-class _Search:
-    """The progress of asking one node which of the jobs it knows."""
-
-    answered: int = 0
-    tries: int = 0
 
 
 class JobRecovery:
@@ -130,15 +117,15 @@ class JobRecovery:
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
         self._stored = stored
-        lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
-        self._messenger = Messenger(me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, lifetime_ns)
+        courier = self._courier = Courier(me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, router)
         self.restored_at: Instant | None = None
         self._inquiries: dict[JobId, _Inquiry] = {}
-        self._polls = Timers[JobId]()
+        self.polls: RetryQueue[JobId, RecoveryMessage] = RetryQueue(courier, INQUIRY_BACKOFF)
         self._sought: tuple[JobId, ...] = ()
         """The jobs that had an inquiry at the start, in the order in which nodes are asked."""
-        self._searches: dict[NodeId, _Search] = {}
-        self._questions = Timers[NodeId]()
+        self._answered: dict[NodeId, int] = {}
+        """Number of those jobs for which each node has said whether it knows them."""
+        self.questions: RetryQueue[NodeId, RecoveryMessage] = RetryQueue(courier, INQUIRY_BACKOFF)
         self._first_answers_at: Instant | None = None
         self._started_at: Instant = 0
         """The steady time of this start, if the node had an inquiry then."""
@@ -154,7 +141,7 @@ class JobRecovery:
     def next_deadline(self) -> Instant | None:
         if not self._inquiries:
             return None
-        times = (self._polls.next_deadline(), self._questions.next_deadline())
+        times = (self.polls.next_deadline(), self.questions.next_deadline())
         return min((at for at in (*times, self._first_answers_at) if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -193,8 +180,8 @@ class JobRecovery:
         named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
         self._search({*named, *self._router.directory.members}, now)
         effects: list[Effect] = []
-        for position, job in enumerate(self._sought):
-            self._polls.set(job, now + INQUIRY_BACKOFF.first_ns + position * SPACING_NS)
+        for job in self._sought:
+            self.polls.add(job, now + INQUIRY_BACKOFF.first_ns)
             if self._awaited(self._inquiries[job]):  # Its files must be pinned at once.
                 effects += self._review(self._inquiries[job], now)
         return effects
@@ -202,8 +189,8 @@ class JobRecovery:
     def _wake(self, now: Instant) -> list[Effect]:
         if self._first_answers_at is not None and self._first_answers_at <= now:
             self._first_answers_at = None
-        effects = [each for node in self._questions.pop_due(now) for each in self._ask(node, now)]
-        for job in self._polls.pop_due(now):
+        effects = [each for node in self.questions.due(now) for each in self._ask(node, now)]
+        for job in self.polls.due(now):
             effects += self._review(self._inquiries[job], now)
             effects += self._poll(self._inquiries[job], now) if job in self._inquiries else []
         return effects
@@ -216,16 +203,17 @@ class JobRecovery:
             return [refusal(source, error)]
         match message:
             case FindJobs():
-                return [self._send(source, find_jobs(self._scheduler, source, message), now)]
+                return [
+                    self._courier.send(source, find_jobs(self._scheduler, source, message), now)
+                ]
             case ReadRecord():
-                return [self._send(source, read_record(self._scheduler, source, message), now)]
+                return [
+                    self._courier.send(source, read_record(self._scheduler, source, message), now)
+                ]
             case JobsFound():
                 return self._on_found(source, message, now)
             case RecordPage():
                 return self._on_page(source, message, now)
-
-    def _send(self, node: NodeId, message: RecoveryMessage, now: Instant) -> Effect:
-        return self._scheduler.gaps.outlast(self._messenger.send(node, message, now), now)
 
     def _can_answer(self, node: NodeId) -> bool:
         """Return whether a node may know these messages. In a lattice, few nodes are known."""
@@ -240,21 +228,14 @@ class JobRecovery:
             return True
         return self._scheduler.ownership.has_say(node, row.home, row.owner)
 
-    def _retry_at(self, nodes: Iterable[NodeId], tries: int, now: Instant) -> Instant:
-        """Return when to repeat a question, counted from its earliest arrival at any node."""
-        arrivals = (self._scheduler.gaps.arrival(node, now) or now for node in nodes)
-        delay_ns = self._router.pace.stretch(INQUIRY_BACKOFF.delay_ns(tries))
-        return max(now, min(arrivals, default=now)) + delay_ns
-
     # --- which nodes know the jobs --------------------------------------------------------------
 
     def _search(self, nodes: Iterable[NodeId], now: Instant) -> None:
         """Schedule a question to those of some nodes that have not answered for all jobs."""
-        for position, node in enumerate(sorted(set(nodes) - {self._me}), start=1):
-            search = self._searches.setdefault(node, _Search())
-            if self._batch(search):
-                search.tries = 0
-                self._questions.set(node, now + position * SPACING_NS)
+        for node in sorted(set(nodes) - {self._me}):
+            self._answered.setdefault(node, 0)
+            if self._batch(node) and node not in self.questions:
+                self.questions.add(node, now)
 
     def _is_search_over(self, now: Instant) -> bool:
         """Return whether to stop looking for later attempts at jobs whose state is known.
@@ -265,26 +246,23 @@ class JobRecovery:
         if steady.read(now) >= self._started_at + SEARCH_NS:
             return True
         is_late = steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
-        searches = self._searches.values()
-        return is_late and bool(searches) and not any(map(self._batch, searches))
+        return is_late and bool(self._answered) and not any(map(self._batch, self._answered))
 
-    def _batch(self, search: _Search) -> tuple[JobId, ...]:
-        return self._sought[search.answered : search.answered + SOUGHT_AT_ONCE_MAX]
+    def _batch(self, node: NodeId) -> tuple[JobId, ...]:
+        first = self._answered[node]
+        return self._sought[first : first + SOUGHT_AT_ONCE_MAX]
 
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
-        search = self._searches[node]
-        if not self._batch(search) or not self._can_answer(node):
-            self._questions.set(node, None)
+        if not self._batch(node) or not self._can_answer(node):
+            self.questions.remove(node)
             return []
-        self._questions.set(node, self._retry_at([node], search.tries, now))
-        search.tries += 1
-        return [self._send(node, FindJobs(self._batch(search)), now)]
+        return self.questions.send(node, [node], FindJobs(self._batch(node)), now)
 
     def _on_found(self, source: NodeId, answer: JobsFound, now: Instant) -> list[Effect]:
-        search = self._searches.get(source)
-        if search is None or not answer.jobs or answer.jobs != self._batch(search):
+        if source not in self._answered or not answer.jobs or answer.jobs != self._batch(source):
             return []
-        self._searches[source] = _Search(search.answered + len(answer.jobs))
+        self._answered[source] += len(answer.jobs)
+        self.questions.reset_backoff(source)
         effects = self._ask(source, now)
         for found in answer.found:
             if inquiry := self._inquiries.get(found.job):
@@ -315,7 +293,7 @@ class JobRecovery:
         effects += self._review(inquiry, now)
         if found.ends_at and self._awaited(inquiry) == found.attempt:
             effects.append(Persist(INQUIRY_ROW + inquiry.job, msgpack.encode([*inquiry.sources])))
-            effects.append(self._read(inquiry, found.attempt, source, now))
+            effects.append(self._courier.send(source, self._next_page(inquiry, found.attempt), now))
         return effects
 
     # --- the state of one job -------------------------------------------------------------------
@@ -334,22 +312,15 @@ class JobRecovery:
 
     def _poll(self, inquiry: _Inquiry, now: Instant) -> list[Effect]:
         attempt = self._awaited(inquiry)
-        nodes = list(filter(self._can_answer, inquiry.sources))
-        self._schedule_poll(inquiry, nodes, now)
-        inquiry.polls += 1
         if attempt is None:
-            return []
-        if inquiry.polls > SILENT_POLLS:
+            return self.polls.send(inquiry.job, (), None, now)
+        if self.polls.timeouts(inquiry.job) >= SILENT_POLLS:
             self._scheduler.led_elsewhere.pop(attempt, None)
-        return [self._read(inquiry, attempt, node, now) for node in nodes]
+        nodes = list(filter(self._can_answer, inquiry.sources))
+        return self.polls.send(inquiry.job, nodes, self._next_page(inquiry, attempt), now)
 
-    def _schedule_poll(self, inquiry: _Inquiry, nodes: list[NodeId], now: Instant) -> None:
-        round_ns = len(self._inquiries) * SPACING_NS
-        self._polls.set(inquiry.job, self._retry_at(nodes, inquiry.polls, now) + round_ns)
-
-    def _read(self, inquiry: _Inquiry, attempt: JobId, node: NodeId, now: Instant) -> Effect:
-        ends_at = self._store.jobs[attempt].row.deadline
-        return self._send(node, ReadRecord(attempt, ends_at, inquiry.row_count), now)
+    def _next_page(self, inquiry: _Inquiry, attempt: JobId) -> ReadRecord:
+        return ReadRecord(attempt, self._store.jobs[attempt].row.deadline, inquiry.row_count)
 
     def _on_page(self, source: NodeId, page: RecordPage, now: Instant) -> list[Effect]:
         inquiry = self._inquiry_of(page.job)
@@ -363,8 +334,7 @@ class JobRecovery:
         inquiry.add_sources(node for node in (*page.guardians, source) if node != self._me)
         is_next = page.state == "ended" and page.first == inquiry.row_count
         if is_next or page.state == "led":
-            inquiry.polls = 0
-            self._schedule_poll(inquiry, [source], now)
+            self.polls.add(inquiry.job, now + self._router.pace.stretch(INQUIRY_BACKOFF.first_ns))
         if page.state == "led":
             view = self._store.jobs[page.job].view()
             row = replace(view.row, status=JobStatus.RUNNING, code="", ended_at=0)
@@ -373,7 +343,7 @@ class JobRecovery:
             return []
         inquiry.pages.append(page)
         if not page.is_last and len(inquiry.pages) < 2 * SPLIT_PARTS_MAX:
-            return [self._read(inquiry, page.job, source, now)]
+            return self.polls.send(inquiry.job, [source], self._next_page(inquiry, page.job), now)
         return self._adopt_end(inquiry, page.job, source, now)
 
     def _adopt_end(
@@ -438,7 +408,7 @@ class JobRecovery:
         inquiry.pins = []
         if view is None or view.row.status is JobStatus.COMPLETED or self._is_search_over(now):
             del self._inquiries[inquiry.job]
-            self._polls.set(inquiry.job, None)
+            self.polls.remove(inquiry.job)
             effects.append(Persist(INQUIRY_ROW + inquiry.job, None))
             for attempt in filter(self._is_unknown, attempt_ids(inquiry.job)):
                 effects += self._forget(attempt)

@@ -14,9 +14,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
 from meshd.core import Effect, Persist
+from meshd.network.courier import Courier
+from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
@@ -27,10 +28,10 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
-from meshd.scheduler.placement.gaps import Gaps
-from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols import abilities
-from protocols.job import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs, Requester
+from protocols.codecs import JOB
+from protocols.job import REMOVED_AT_ONCE_MAX, JobMessage, JobsRemoved, RemoveJobs, Requester
 from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
@@ -70,7 +71,6 @@ class JobRemovals:
         self,
         me: NodeId,
         router: Router,
-        gaps: Gaps,
         coordinator: JobCoordinator,
         replicator: JobReplicator,
         sink: Sink,
@@ -78,17 +78,15 @@ class JobRemovals:
     ) -> None:
         self._me = me
         self._router = router
-        self._gaps = gaps
         self._coordinator = coordinator
         self._replicator = replicator
         self._sink = sink
         self._ownership = ownership
         self.log = RemovalLog()
-        self._messenger = JobMessenger(me, PacketLabel.JOB_REMOVALS, router.pace)
+        self._courier = Courier(me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router)
         self._pending: dict[NodeId, dict[JobId, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
-        self._tries: dict[NodeId, int] = {}
-        self._timers = Timers[NodeId]()
+        self.retries: RetryQueue[NodeId, JobMessage] = RetryQueue(self._courier, REMOVAL_BACKOFF)
         self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
         replicator.was_removed = self._had_deadline
 
@@ -141,7 +139,7 @@ class JobRemovals:
         return not self._sink.has_ended(job, now)
 
     def next_deadline(self) -> Instant | None:
-        return self._timers.next_deadline()
+        return self.retries.next_deadline()
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
         self.log.restore(rows)
@@ -149,7 +147,7 @@ class JobRemovals:
         for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
             job, _, node = key.removeprefix(REMOVAL_ROW).rpartition("/")
             self._pending.setdefault(NodeId(node), {})[JobId(job)] = at
-            self._timers.set(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
+            self.retries.add(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
 
     def remove(self, job: JobId, now: Instant, user: str | None = None) -> list[Effect]:
         """Delete a job unless it is running. A node that is not in charge deletes only results.
@@ -178,7 +176,7 @@ class JobRemovals:
         for job in request.jobs:
             if deleted := self._remove_for(source, job, now):
                 effects += [*deleted, *self.log.add(job, requesters.get(job, Requester(source)))]
-        answer = self._messenger.send(source, JobsRemoved(request.jobs), now)
+        answer = self._courier.send(source, JobsRemoved(request.jobs), now)
         return persist_first([*effects, answer])
 
     def _remove_for(self, source: NodeId, job: JobId, now: Instant) -> list[Effect]:
@@ -197,13 +195,12 @@ class JobRemovals:
         """Forget the removals that a node has acknowledged, and send it the next ones."""
         effects = self._end(source, removed.jobs)
         if effects and source in self._pending:
-            self._tries.pop(source, None)
-            self._timers.set(source, now)
+            self.retries.add(source, now)
         return effects
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for node in self._timers.pop_due(now):
+        for node in self.retries.due(now):
             since = self._router.steady.read(now) - REMOVAL_NS
             effects += self._end(
                 node, [job for job, at in self._pending[node].items() if at < since]
@@ -214,15 +211,11 @@ class JobRemovals:
 
     def _send(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a node its oldest removals. An earlier release gets them once it is upgraded."""
-        tries = self._tries.get(node, 0)
-        self._tries[node] = tries + 1
-        arrives_at = max(now, self._gaps.arrival(node, now) or now)
-        self._timers.set(node, arrives_at + REMOVAL_BACKOFF.delay_ns(tries))
         if not self._router.directory.supports(node, abilities.JOB_REMOVAL):
-            return []
+            return self.retries.send(node, [node], None, now)
         jobs = tuple(islice(self._pending[node], REMOVED_AT_ONCE_MAX))
         by = tuple(self.log.by_job.get(job, Requester(self._me)) for job in jobs)
-        return [self._messenger.send(node, RemoveJobs(jobs, by), now)]
+        return self.retries.send(node, [node], RemoveJobs(jobs, by), now)
 
     def _views(self, job: JobId) -> list[JobView]:
         """Return the attempts at a job of which this node has a record, the latest last."""
@@ -271,8 +264,7 @@ class JobRemovals:
             effects.append(Persist(_key(job, node), msgspec.json.encode(steady)))
             effects += self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
             if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
-                self._tries.pop(node, None)
-                self._timers.set(node, now)
+                self.retries.add(node, now)
         return effects
 
     def _end(self, node: NodeId, jobs: Iterable[JobId]) -> list[Effect]:
@@ -280,8 +272,7 @@ class JobRemovals:
         ended = [job for job in jobs if pending.pop(job, None) is not None]
         if not pending:
             self._pending.pop(node, None)
-            self._tries.pop(node, None)
-            self._timers.set(node, None)
+            self.retries.remove(node)
         return [Persist(_key(job, node), None) for job in ended]
 
     def _delete(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:

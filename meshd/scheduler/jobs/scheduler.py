@@ -213,7 +213,7 @@ class Scheduler:
         sizes = blobs.pins.sizes if blobs else {}
         self.retention = ResultRetention(retention, self.sink, router.steady, sizes)
         self.removals = JobRemovals(
-            me, router, self.gaps, self.coordinator, self.replicator, self.sink, self.ownership
+            me, router, self.coordinator, self.replicator, self.sink, self.ownership
         )
         if blobs:
             blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
@@ -390,6 +390,8 @@ class Scheduler:
             # Persist a change of leadership and the new leader's actions in one commit.
             effects = persist_first([*effects, *changes])
         effects = [self.gaps.outlast(effect, now) for effect in effects]
+        if isinstance(event, TimerFired):  # The retry queue gives these packets their lifetimes.
+            effects += self.removals.wake(now)
         if isinstance(event, Started):
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
@@ -443,7 +445,7 @@ class Scheduler:
             case _:
                 assert isinstance(event, TimerFired)
                 effects = [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
-                effects += [*self.removals.wake(now), *self.retention.wake(now)]
+                effects += self.retention.wake(now)
                 return [*effects, *self.host.wake(now)] if self.host else effects
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:

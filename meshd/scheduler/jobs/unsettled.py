@@ -11,7 +11,6 @@ then the node polls the guardians, with one question for all of the job's delive
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from typing import Literal
 
 import msgspec
@@ -19,9 +18,10 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import BlobUnwanted, Effect, FileAdded, FileRemoved, Note, Persist
+from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
+from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.scheduler.placement.gaps import Gaps
 from protocols.files import (
     ASKED_MAX,
     FIRST_COPY,
@@ -86,34 +86,10 @@ publication_rows = msgspec.msgpack.Decoder(UnsettledOutputs)
 """The decoder of a publication's stored row."""
 
 
-@dataclass(slots=True)
-class _Doubt:
-    """A publication that is in doubt, and the timer of the questions about it."""
-
-    publication: UnsettledOutputs
-    ask_at: Instant
-    asked_count: int = 0
-
-
-@dataclass(slots=True)
-class _Delivered:
-    """The delivered publications of a running job, and the timer of the questions about its end."""
-
-    ask_at: Instant
-    asked_count: int = 1
-    pages: dict[OutputPage, UnsettledOutputs] = field(default_factory=dict)
-
-    @property
-    def publication(self) -> UnsettledOutputs:
-        """The publication that stands for all. The latest has the newest list of guardians."""
-        return next(reversed(self.pages.values()))
-
-
 class UnsettledPublications:
     """Publishes runs provisionally, and keeps or withdraws them as the guardians decide.
 
     Args:
-        send: Returns the effect that sends a message to a node.
         is_refused: Returns whether the limits of this node forbid it to publish a run.
     """
 
@@ -121,41 +97,34 @@ class UnsettledPublications:
         self,
         me: NodeId,
         router: Router,
-        gaps: Gaps,
         files: PublishedFiles,
-        send: Callable[[NodeId, FileMessage, Instant], Effect],
+        courier: Courier[FileMessage],
         is_refused: Callable[[OutputPage, RunFiles], bool],
     ) -> None:
         self._me = me
         self._router = router
-        self._gaps = gaps
         self._files = files
-        self._send = send
         self._is_refused = is_refused
-        self._doubts: dict[OutputPage, _Doubt] = {}
-        self._delivered: dict[JobId, _Delivered] = {}
-        self._ask_at: Instant | None = None
+        self._doubts: dict[OutputPage, UnsettledOutputs] = {}
+        self._delivered: dict[JobId, dict[OutputPage, UnsettledOutputs]] = {}
+        """The delivered publications of each running job."""
+        self.retries: RetryQueue[OutputPage | JobId, FileMessage] = RetryQueue(courier, ASKING)
+        """The questions about each publication in doubt, and about the end of each such job."""
 
     def in_doubt(self) -> tuple[UnsettledOutputs, ...]:
-        return tuple(doubt.publication for doubt in self._doubts.values())
+        return tuple(self._doubts.values())
 
     def delivered(self, job: JobId) -> tuple[UnsettledOutputs, ...]:
         """Return the publications that only wait for the end of a job."""
-        return tuple(self._delivered[job].pages.values()) if job in self._delivered else ()
+        return tuple(self._delivered.get(job, {}).values())
 
     def get(self, key: OutputPage) -> UnsettledOutputs | None:
-        if key in self._doubts:
-            return self._doubts[key].publication
-        delivered = self._delivered.get(key[0].job)
-        return delivered.pages.get(key) if delivered else None
+        return self._doubts.get(key) or self._delivered.get(key[0].job, {}).get(key)
 
     def is_full(self, key: OutputPage) -> bool:
         """Return whether no further run of this shard and maker can be kept."""
         publication = self.get(key)
         return publication is not None and len(publication.staged) >= STAGED_RUNS_MAX
-
-    def next_deadline(self) -> Instant | None:
-        return self._ask_at
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Load the publications after a restart, and pin the blobs of their staged runs."""
@@ -204,8 +173,7 @@ class UnsettledPublications:
         """Stage the runs in doubt whose place `run` takes, since any of them may yet win."""
         names = {file.name for file in run.files}
         effects: list[Effect] = []
-        for doubt in self._doubts.values() if taken or new.key in self._doubts else ():
-            old = doubt.publication
+        for old in self._doubts.values() if taken or new.key in self._doubts else ():
             if old.key != new.key and taken.isdisjoint(old.files):
                 continue
             self._files.in_doubt.difference_update(old.files)
@@ -213,9 +181,9 @@ class UnsettledPublications:
             files = tuple(OutputFile(file.name, file.cid, file.size) for file in shown)
             other = self._files.other_holder(files[0].name) if files else None
             staged = (*old.staged, RunFiles(old.listing, files, other, run.is_foreign))
-            doubt.publication = replace(old, files=(), listing=None, staged=staged)
+            self._doubts[old.key] = replace(old, files=(), listing=None, staged=staged)
             effects += self._files.pin(files)
-            effects += [] if old.key == new.key else [_persist(doubt.publication)]
+            effects += [] if old.key == new.key else [_persist(self._doubts[old.key])]
             effects += [FileRemoved(file.name) for file in shown if file.name not in names]
         return effects
 
@@ -236,52 +204,48 @@ class UnsettledPublications:
         return [file for file in publication.files if self._files.get(file.name) == file]
 
     def _doubt(self, publication: UnsettledOutputs, ask_at: Instant) -> None:
-        self._doubts[publication.key] = _Doubt(publication, ask_at)
+        self._doubts[publication.key] = publication
         if not publication.was_delivered:
             self._files.in_doubt.update(publication.files)
-        self._wake_by(ask_at)
+        self.retries.add(publication.key, ask_at)
 
     def _take(self, key: OutputPage) -> UnsettledOutputs:
         """Remove a publication from memory, and return it."""
         if key in self._doubts:
-            publication = self._doubts.pop(key).publication
+            publication = self._doubts.pop(key)
+            self.retries.remove(key)
             self._files.in_doubt.difference_update(publication.files)
             return publication
-        pages = self._delivered[key[0].job].pages
+        pages = self._delivered[key[0].job]
         if len(pages) == 1:
             del self._delivered[key[0].job]
+            self.retries.remove(key[0].job)
         return pages.pop(key)
 
     # --- questions ------------------------------------------------------------------------------
 
-    def ask_now(self, key: OutputPage, now: Instant) -> None:
+    def ask_now(self, key: OutputPage, now: Instant) -> list[Effect]:
         """Begin to ask about a publication, if it is in doubt."""
-        if key in self._doubts:
-            self._doubt(self._doubts[key].publication, now)
-
-    def _wake_by(self, at: Instant) -> None:
-        self._ask_at = at if self._ask_at is None else min(self._ask_at, at)
-
-    def _questions(self) -> list[_Doubt | _Delivered]:
-        return [*self._doubts.values(), *self._delivered.values()]
+        if key not in self._doubts:
+            return []
+        self.retries.add(key, now)
+        return self._ask(key, now)
 
     def wake(self, now: Instant) -> list[Effect]:
-        """Ask about the publications that are due: the coordinator first, then all guardians."""
-        effects: list[Effect] = []
-        for due in [each for each in self._questions() if each.ask_at <= now]:
-            publication = due.publication
-            if publication.kept_at <= self._router.steady.earliest(now) and due.asked_count:
-                is_shown = bool(publication.files)  # A staged run wins only by an answer.
-                effects += self._apply(OutputsSettled(*publication.key, is_shown), now)
-                continue
-            asked = publication.guardians if due.asked_count else publication.guardians[:1]
-            effects += [self._send(node, AskDelivered(*publication.key), now) for node in asked]
-            arrives_at = min(self._gaps.arrival(node, now) or now for node in asked)
-            delay_ns = self._router.pace.stretch(ASKING.delay_ns(due.asked_count))
-            due.ask_at = max(now, arrives_at) + delay_ns
-            due.asked_count += 1
-        self._ask_at = min((each.ask_at for each in self._questions()), default=None)
-        return effects
+        return [effect for key in self.retries.due(now) for effect in self._ask(key, now)]
+
+    def _ask(self, key: OutputPage | JobId, now: Instant) -> list[Effect]:
+        """Ask the coordinator first, and then all guardians.
+
+        A job's latest publication stands for all, since it has the newest list of guardians.
+        """
+        publication = self._doubts[key] if isinstance(key, tuple) else self.delivered(key)[-1]
+        is_retry = self.retries.timeouts(key) > 0
+        if is_retry and publication.kept_at <= self._router.steady.earliest(now):
+            is_shown = bool(publication.files)  # A staged run wins only by an answer.
+            return self._apply(OutputsSettled(*publication.key, is_shown), now)
+        asked = publication.guardians if is_retry else publication.guardians[:1]
+        return self.retries.send(key, asked, AskDelivered(*publication.key), now)
 
     # --- the second phase -----------------------------------------------------------------------
 
@@ -327,10 +291,10 @@ class UnsettledPublications:
             return [Persist(_row_key(publication), None), *effects, *unpinned]
         lost_sinks = answer.lost_sinks or 0
         publication = replace(publication, lost_sinks=lost_sinks, was_delivered=True, staged=())
-        ask_at = now + self._router.pace.stretch(ASKING.first_ns)
-        delivered = self._delivered.setdefault(outputs.job, _Delivered(ask_at))
-        delivered.pages[publication.key] = publication
-        self._wake_by(delivered.ask_at)
+        if outputs.job not in self._delivered:
+            ask_at = now + self._router.pace.stretch(ASKING.first_ns)
+            self.retries.add(outputs.job, ask_at, timeouts=1)
+        self._delivered.setdefault(outputs.job, {})[publication.key] = publication
         return [_persist(publication), *effects, *unpinned]
 
     def _promote(

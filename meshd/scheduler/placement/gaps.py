@@ -10,7 +10,6 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.files import FILE_PORT
-from protocols.recovery import RECOVERY_PORT
 from protocols.types import SECOND, Instant, NodeId
 
 LOOKAHEAD_NS = 20 * SECOND
@@ -19,7 +18,7 @@ LOOKAHEAD_NS = 20 * SECOND
 REUSE_NS = 15 * SECOND
 """Time for which such a prediction is reused. The rest of `LOOKAHEAD_NS` is left for retries."""
 
-_PORTS = (JOB_PORT, BLOB_PORT, FILE_PORT, RECOVERY_PORT)
+_PORTS = (JOB_PORT, BLOB_PORT, FILE_PORT)
 """The ports of the packets that jobs send."""
 
 

@@ -92,12 +92,7 @@ class Duty:
     """The reason why the latest run could not store its result, or "" if it could."""
     room_failures: int = 0
     """Number of consecutive runs that could not store their results."""
-    report_at: Instant | None = None
-    fresh_until: Instant = 0
-    """Time until which a new link repeats no report, because the last one is waiting for it."""
     start_at: Instant | None = None
-    tries: int = 0
-    """Number of consecutive reports after which the origin has collected nothing."""
 
     @property
     def key(self) -> tuple[NodeId, JobId]:

@@ -23,7 +23,6 @@ from meshd.core import (
     Event,
     FileAdded,
     JobCancelled,
-    LinkReady,
     Note,
     PayloadArrived,
     Persist,
@@ -38,6 +37,7 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.server import PUSHED_BYTES_MIN
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
+from meshd.network.retries import RetryQueue
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
@@ -47,7 +47,7 @@ from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
-from meshd.scheduler.standing.courier import Courier, answer_due
+from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
 from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow
 from meshd.scheduler.standing.removals import Removals
 from meshd.scheduler.standing.tasks import ENDS, START_RETRY_NS, Tasks
@@ -61,6 +61,7 @@ from protocols.standing import (
     ORDER_PORT,
     OUTCOME_PORT,
     ResultsCollected,
+    StandingMessage,
     StandingOrder,
     StandingReport,
     StandingStop,
@@ -108,8 +109,12 @@ class StandingMember:
         self._files = files
         self._stored = blobs.pins
         self._pace = router.pace
-        self._courier = Courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
+        self._courier = standing_courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
+        self.retries: RetryQueue[tuple[NodeId, JobId], StandingMessage] = RetryQueue(
+            self._courier, ANSWER_BACKOFF
+        )
+        """The next report of each job that has news, uncollected results or blobs to request."""
         self._removals = Removals(me, files, scheduler, self._duties.values)
         self._tasks = Tasks(me, router, scheduler, blobs, self._removals)
 
@@ -118,9 +123,9 @@ class StandingMember:
         return tuple(self._duties.values())
 
     def next_deadline(self) -> Instant | None:
-        times: list[Instant | None] = []
+        times: list[Instant | None] = [self.retries.next_deadline()]
         for duty in self._duties.values():
-            times += (duty.report_at, duty.announce_at, duty.start_at, self._orphaned_at(duty))
+            times += (duty.announce_at, duty.start_at, self._orphaned_at(duty))
             times += (repair.until for repair in duty.repairing.values())
         return min((at for at in times if at is not None), default=None)
 
@@ -136,6 +141,9 @@ class StandingMember:
             case ReportJob(job=job, what=what) if what in ENDS and not is_task(job):
                 return self._removals.review_all()
         effects = [each for duty in self.view() for each in self._on_event(duty, event, now)]
+        for key in self.retries.due(now) if isinstance(event, TimerFired) else ():
+            self._duties[key].announced.clear()
+            effects += self._report(self._duties[key], now)
         return persist_first(effects)
 
     def _on_event(self, duty: Duty, event: Event, now: Instant) -> list[Effect]:
@@ -149,13 +157,12 @@ class StandingMember:
             case BlobFailed(cid=cid) if cid in duty.missing - duty.unfetched:
                 duty.unfetched.add(cid)
                 duty.fetch_code = event.code
-                duty.report_at = duty.report_at or now + FETCH_BACKOFF.delay_ns(duty.fetch_failures)
+                if duty.key not in self.retries:
+                    fetch_at = now + FETCH_BACKOFF.delay_ns(duty.fetch_failures)
+                    self.retries.defer(duty.key, duty.row.origin, fetch_at, now)
                 duty.fetch_failures += 1
             case BlobDamaged(cid=cid):
                 return self._on_damaged(duty, cid, now)
-            case LinkReady() if duty.report_at is not None and now >= duty.fresh_until:
-                duty.report_at = now
-                duty.tries = 0
             case TrustRevoked() if self._trust.is_revoked(duty.row.origin):
                 return self._discard(duty, "revoked")
             case TimerFired():
@@ -173,10 +180,6 @@ class StandingMember:
             effects += self._start(duty, now)
         if duty.announce_at is not None and duty.announce_at <= now:
             effects += self._announce(duty, now)
-        elif duty.report_at is not None and duty.report_at <= now:
-            duty.announced.clear()
-            effects += self._report(duty, now)
-            duty.tries += 1
         elif has_news:
             effects += self._report(duty, now)
         return effects
@@ -187,7 +190,8 @@ class StandingMember:
         heard_at = self._router.steady.read(now)
         for key, value in started.rows:
             if key.startswith(ORDER_ROW):
-                duty = Duty(msgpack.decode(value, type=OrderRow), heard_at, report_at=now)
+                duty = Duty(msgpack.decode(value, type=OrderRow), heard_at)
+                self.retries.add(duty.key, now)
                 self._duties[duty.key] = duty
             elif key.startswith(TASK_ROW):
                 row = msgpack.decode(value, type=TaskRow)
@@ -290,7 +294,7 @@ class StandingMember:
         effects: list[Effect] = []
         for task in tasks:
             if (result := duty.take_result(task)) is not None:
-                duty.tries = 0
+                self.retries.reset_backoff(duty.key)
                 effects += [duty.forget(task), *map(BlobUnwanted, result.cids)]
         for each in self._duties.values() if effects else ():
             if each.room_code:
@@ -300,12 +304,13 @@ class StandingMember:
         if effects and (duty.unannounced() or duty.is_over):
             effects += self._report(duty, now)
         elif effects and not duty.uncollected and not duty.unfetched:
-            duty.report_at = None
+            self.retries.remove(duty.key)
         return persist_first(effects)
 
     def _discard(self, duty: Duty, reason: str) -> list[Effect]:
         """Delete a standing job with its runs and results."""
         del self._duties[duty.key]
+        self.retries.remove(duty.key)
         effects = [Persist(duty.row_key, None), *self._tasks.discard(duty)]
         effects += [*map(BlobUnwanted, duty.pins), *self._removals.review_all()]
         return [*effects, Note("standing-ended", {"job": duty.row.order.job, "reason": reason})]
@@ -342,7 +347,7 @@ class StandingMember:
         missing = duty.missing
         if missing.isdisjoint(duty.row.order.spec.cids) and missing:
             return []
-        duty.report_at = now
+        self.retries.add(duty.key, now)
         return self._set_row(duty, replace(duty.row, order=successor, successor=None))
 
     def _on_stored(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
@@ -353,11 +358,11 @@ class StandingMember:
         if cid in duty.missing:
             duty.missing.remove(cid)
             if not duty.missing:
-                duty.report_at = now
+                self.retries.add(duty.key, now)
                 duty.fetch_code = ""
                 duty.fetch_failures = 0
         elif effects and duty.unannounced():
-            duty.report_at = now
+            self.retries.add(duty.key, now)
         return [*effects, *self._start(duty, now)]
 
     def _on_damaged(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
@@ -368,7 +373,7 @@ class StandingMember:
             duty.unfetched.add(cid)
             effects.append(BlobUnwanted(cid))
         if effects:
-            duty.report_at = now
+            self.retries.add(duty.key, now)
         return effects
 
     # --- one file after another -----------------------------------------------------------------
@@ -409,13 +414,11 @@ class StandingMember:
         """
         departure = self._courier.departure(duty.row.origin, now)
         if PROMPT.stretched(self._pace).is_gap(departure - now):
-            duty.report_at = departure
-            duty.tries = 0
+            self.retries.defer(duty.key, duty.row.origin, departure, now)
             return []
         pushes = self._push(duty, now)
         if not pushes and duty.announce_at is None:
             return self._announce(duty, now)
-        duty.report_at = None
         duty.announce_at = duty.announce_at or now + self._pace.stretch(PUSH_LEAD_NS)
         return pushes
 
@@ -459,16 +462,15 @@ class StandingMember:
             oldest_at=next(iter(duty.published.values()), 0),
             issued_at=duty.latest_order.issued_at,
         )
-        sent = self._courier.send(row.origin, report, now, duty.tries)
+        sent = self.retries.send(duty.key, [row.origin], report, now)
         if duty.is_over:
-            return [*self._discard(duty, "stopped"), sent]
+            return [*self._discard(duty, "stopped"), *sent]
         patience_ns = self._pace.stretch(FETCH_NS)
         wanted = [BlobWanted(cid, row.origin, patience_ns) for cid in sorted(duty.unfetched)]
         duty.unfetched.clear()
-        duty.report_at = answer_due(sent, now) if duty.uncollected else None
-        if self._router.predict(self._me, row.origin, now) is not None:
-            duty.fresh_until = now + self._pace.stretch(PROMPT.limit_ns)
-        return [sent, *wanted]
+        if not duty.uncollected:
+            self.retries.remove(duty.key)
+        return [*sent, *wanted]
 
     def _state(self, duty: Duty) -> str:
         if duty.row.stopped:

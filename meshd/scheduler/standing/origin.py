@@ -35,6 +35,7 @@ from meshd.core.refusals import refusal
 from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
+from meshd.network.retries import RetryQueue
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.store import persist_first
@@ -43,7 +44,7 @@ from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing.collection import Collection
-from meshd.scheduler.standing.courier import Courier, answer_due
+from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
     MEMBER_ROW,
@@ -67,6 +68,7 @@ from protocols.standing import (
     OUTCOMES_MAX,
     FileOutcome,
     ResultsCollected,
+    StandingMessage,
     StandingOrder,
     StandingReport,
     StandingStop,
@@ -109,15 +111,17 @@ class StandingOrigin:
         self._router = router
         self._trust = trust
         self._pace = router.pace
-        self._courier = Courier(me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router)
+        self._courier = standing_courier(me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router)
         self._collection = Collection(me, router, trust, stored, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
         self._confirm_at: dict[MemberProgress, Instant] = {}
         """The time at which each member's unconfirmed results are confirmed at the latest."""
-        self._order_at: Instant | None = None
-        """A time at or before which the next order is due."""
+        self.retries: RetryQueue[MemberProgress, StandingMessage] = RetryQueue(
+            self._courier, ANSWER_BACKOFF
+        )
+        """The next order or stop of each member, unless it has confirmed the stop."""
         self._review_at: Instant | None = None
         """The time of the node's start, until the retention has been applied after it."""
 
@@ -126,7 +130,7 @@ class StandingOrigin:
             return self._review_at
         expiries = map(self._collection.next_expiry, self.jobs.values())
         retries = map(self._collection.next_retry, self.jobs.values())
-        times = (self._order_at, *self._confirm_at.values(), *expiries, *retries)
+        times = (self.retries.next_deadline(), *self._confirm_at.values(), *expiries, *retries)
         return min((at for at in times if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -155,10 +159,11 @@ class StandingOrigin:
         return []
 
     def _on_presence(self, node: NodeId, now: Instant) -> None:
-        """Repeat the orders of a node that may have restarted with other settings."""
+        """Repeat the answered orders of a node that may have restarted with other settings."""
         for job in self.jobs.values():
-            if node in job.members and job.members[node].order_at is not None:
-                self._order_by(job.members[node], now)
+            member = job.members.get(node)
+            if member and member in self.retries and not self.retries.was_tried(member):
+                self.retries.add(member, now)
 
     def _on_blob_event(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
         jobs = [job for job in self.jobs.values() if event.cid in job.lacking]
@@ -189,8 +194,9 @@ class StandingOrigin:
         spec = job_specs.decode(wanted.spec)
         order = StandingOrder(identity, wanted.pattern, since, spec, 1, wanted.removes_files)
         job = self.jobs[name] = StandingJob(name, StandingRow(order, now))
-        job.members = {node: MemberProgress(MemberRow(name, node), now) for node in wanted.nodes}
-        self._order_at = now
+        job.members = {node: MemberProgress(MemberRow(name, node)) for node in wanted.nodes}
+        for member in job.members.values():
+            self.retries.add(member, now)
         rows = [job.persist(), *(member.persist() for member in job.members.values())]
         return [*rows, *self._collection.pin(job, now)]
 
@@ -202,7 +208,7 @@ class StandingOrigin:
         job.row = replace(job.row, replaced_at=max(now, job.row.replaced_at + 1))
         job.is_replaced = True
         for node in wanted.nodes:
-            job.members.setdefault(node, MemberProgress(MemberRow(job.name, node), now))
+            job.members.setdefault(node, MemberProgress(MemberRow(job.name, node)))
         return self._issue(job, order, now)
 
     def _issue(self, job: StandingJob, order: StandingOrder, now: Instant) -> list[Effect]:
@@ -219,7 +225,7 @@ class StandingOrigin:
             order = replace(order, version=version, issued_at=job.row.replaced_at)
         effects = self._collection.set_order(job, order)
         for member in job.members.values():
-            self._order_by(member, now)
+            self.retries.add(member, now)
             if order.version != old.version:
                 member.row = replace(member.row, state="ordered")
         return [*(member.persist() for member in job.members.values()), *effects]
@@ -227,7 +233,7 @@ class StandingOrigin:
     def _stop(self, job: StandingJob, now: Instant) -> list[Effect]:
         job.row = replace(job.row, stopped=True)
         for member in job.members.values():
-            self._order_by(member, now)
+            self.retries.add(member, now)
         return [job.persist()]
 
     def _remove(self, job: StandingJob, now: Instant) -> list[Effect]:
@@ -238,6 +244,7 @@ class StandingOrigin:
         for node, member in job.members.items():
             self._fetching.pop(member, None)
             self._confirm_at.pop(member, None)
+            self.retries.remove(member)
             cids = (cid for task in member.fetching for cid in member.announced[task].cids)
             effects += [Persist(member.key, None), *map(BlobUnwanted, cids)]
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
@@ -248,7 +255,6 @@ class StandingOrigin:
             if key.startswith(STANDING_JOB_ROW):
                 name = key.removeprefix(STANDING_JOB_ROW)
                 self.jobs[name] = StandingJob(name, msgpack.decode(value, type=StandingRow))
-                self._order_at = now
         results: list[CollectedResult] = []
         for key, value in rows if self.jobs else ():
             if key.startswith(COLLECTED_ROW):
@@ -256,8 +262,9 @@ class StandingOrigin:
             elif key.startswith(MEMBER_ROW):
                 row = msgpack.decode(value, type=MemberRow)
                 if row.job in self.jobs:
-                    order_at = None if row.state == "stopped" else now
-                    self.jobs[row.job].members[row.node] = MemberProgress(row, order_at)
+                    member = self.jobs[row.job].members[row.node] = MemberProgress(row)
+                    if row.state != "stopped":
+                        self.retries.add(member, now)
         for result in sorted(results, key=lambda result: result.number):
             if result.job in self.jobs:
                 self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
@@ -266,12 +273,6 @@ class StandingOrigin:
         return [effect for job in self.jobs.values() for effect in self._collection.pin(job, now)]
 
     # --- orders ---------------------------------------------------------------------------------
-
-    def _order_by(self, member: MemberProgress, at: Instant) -> None:
-        """Set the time of a member's next order, and reset its backoff."""
-        member.order_at = at
-        member.tries = 0
-        self._order_at = min(self._order_at or at, at)
 
     def _order_for(self, job: StandingJob, node: NodeId) -> StandingOrder | StandingStop:
         """Return a member's order or stop. Release 0.4.0 gets an order that reserves no memory."""
@@ -285,16 +286,9 @@ class StandingOrigin:
     def _send_orders(self, now: Instant) -> list[Effect]:
         """Send the orders and stops that are due. Each waits in custody for its contact."""
         effects: list[Effect] = []
-        times: list[Instant] = []
-        for job in self.jobs.values():
-            for node, member in job.members.items():
-                if member.order_at is not None and member.order_at <= now:
-                    sent = self._courier.send(node, self._order_for(job, node), now, member.tries)
-                    effects.append(sent)
-                    member.order_at = answer_due(sent, now)
-                    member.tries += 1
-                times += [] if member.order_at is None else [member.order_at]
-        self._order_at = min(times, default=None)
+        for member in self.retries.due(now):
+            order = self._order_for(self.jobs[member.row.job], member.row.node)
+            effects += self.retries.send(member, [member.row.node], order, now)
         return effects
 
     # --- reports and results --------------------------------------------------------------------
@@ -354,12 +348,13 @@ class StandingOrigin:
         member.uncollected = report.uncollected
         is_behind = report.ordered < job.row.order.version and not job.row.stopped
         state = "ordered" if is_behind else report.state
+        is_answered = self.retries.was_tried(member) and state not in ("ordered", "fetching")
         if job.row.stopped and report.state == "stopped":
-            member.order_at = None
-        elif job.row.stopped and member.order_at is None:  # A delayed order has revived the job.
-            self._order_by(member, now)
-        elif not job.row.stopped and member.tries and state not in ("ordered", "fetching"):
-            self._order_by(member, now + REFRESH_NS)
+            self.retries.remove(member)
+        elif job.row.stopped and member not in self.retries:  # A delayed order has revived it.
+            self.retries.add(member, now)
+        elif not job.row.stopped and is_answered:
+            self.retries.add(member, now + REFRESH_NS)
         row = replace(member.row, state=state, skipped=report.skipped, version=report.version)
         if row == member.row:
             return []

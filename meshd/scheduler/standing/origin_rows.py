@@ -84,9 +84,6 @@ class MemberProgress:
     """An origin's view of one node that runs a standing job."""
 
     row: MemberRow
-    order_at: Instant | None
-    """Time at which the order or the stop is sent next, or None if the stop is confirmed."""
-    tries: int = 0
     heard_at: Instant | None = None
     waiting: int = 0
     """Number of files whose runs had not ended at the latest report."""
