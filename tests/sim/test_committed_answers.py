@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import JobCancelled, Note
-from meshd.scheduler.jobs.holder import unsettled
+from meshd.scheduler.jobs import unsettled
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus

@@ -23,6 +23,7 @@ from meshd.core import (
     BlobWanted,
     Effect,
     Event,
+    OwnerKind,
     PayloadArrived,
     ShardFinished,
     Started,
@@ -40,6 +41,7 @@ from meshd.scheduler.jobs.unsettled import (
     RunFiles,
     UnsettledOutputs,
     UnsettledPublications,
+    owner_key,
     publication_rows,
 )
 from meshd.scheduler.placement.messenger import JOB_PORT
@@ -104,7 +106,6 @@ class _Copy:
 
     request: CopyOutputs
     lacking: set[Cid]
-    fetched: list[Cid] = field(default_factory=list)
     code: str = ""
     """The reason why a blob could not be fetched, or "" if none has failed."""
 
@@ -153,7 +154,8 @@ class Publications:
         for file in self._files.view():
             if file.copy is not None:
                 self._router.blob_holders.add(file.cid, self._me)
-        return self.unsettled.restore(rows, now)
+        self.unsettled.restore(rows, now)
+        return []
 
     def _on_payload(self, event: PayloadArrived, now: Instant) -> list[Effect]:
         source = event.source
@@ -176,25 +178,25 @@ class Publications:
     # --- the node that made the files -----------------------------------------------------------
 
     def _on_finished(self, finished: ShardFinished, now: Instant) -> list[Effect]:
-        """Pin the files of a run, or release those that a failed run has stored."""
+        """Hold the files of a run, or release those that a failed run has stored."""
         if finished.to_publish is msgspec.UNSET:
             return []
         files = finished.to_publish
-        effects: list[Effect] = []
-        for file in files:
-            effects += [BlobStored(file.cid, file.size), BlobWanted(file.cid, self._me, 0)]
+        self._files.holds.declare(OwnerKind.OUTPUTS, finished.run, (file.cid for file in files))
         if finished.output is None:
-            return [*effects, *(BlobUnwanted(file.cid) for file in files)]
-        self._made[finished.run] = _Made(finished.output, files, now)
-        return effects
+            self._files.holds.release(OwnerKind.OUTPUTS, finished.run)
+        else:
+            self._made[finished.run] = _Made(finished.output, files, now)
+        return [BlobStored(file.cid, file.size) for file in files]
 
     def _on_unwanted(self, cid: Cid, now: Instant) -> list[Effect]:
         """Release the files of a run whose lease has ended, and ask what became of its result."""
         runs = [run for run, made in self._made.items() if made.listing == cid]
         held = {shard.run for shard in self._scheduler.runner.held.values()} if runs else set()
         effects: list[Effect] = []
-        for made in [self._made.pop(run) for run in runs if run not in held]:
-            effects += [BlobUnwanted(file.cid) for file in made.files]
+        for run in (run for run in runs if run not in held):
+            made = self._made.pop(run)
+            self._files.holds.release(OwnerKind.OUTPUTS, run)
             if made.outputs is not None:
                 effects += self.unsettled.ask_now((made.outputs, 0), now)
         return effects
@@ -366,7 +368,8 @@ class Publications:
             return [self._courier.send(maker, OutputsCopied(*key, code or "fetches-full"), now)]
         cids = sorted({file.cid for file in request.files})
         self._copies[key] = _Copy(request, set(cids))
-        return [BlobWanted(cid, maker, COPY_FETCH_NS) for cid in cids]
+        self._files.holds.declare(OwnerKind.OUTPUTS, owner_key(key), cids)
+        return [BlobWanted(cid, maker, COPY_FETCH_NS, owner=OwnerKind.OUTPUTS) for cid in cids]
 
     def _on_fetched(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -376,10 +379,9 @@ class Publications:
             copy.lacking.remove(event.cid)
             if isinstance(event, BlobFailed):
                 copy.code = event.code
-            else:
-                copy.fetched.append(event.cid)
             if not copy.lacking:
                 effects += self._end_copy(self._copies.pop(key), now)
+                self._files.holds.release(OwnerKind.OUTPUTS, owner_key(key))
         return effects
 
     def _end_copy(self, copy: _Copy, now: Instant) -> list[Effect]:
@@ -399,7 +401,7 @@ class Publications:
             )
             effects = self.unsettled.publish(publication, _run_of(request), now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
-        return [*effects, *map(BlobUnwanted, copy.fetched), self._courier.send(maker, reply, now)]
+        return [*effects, self._courier.send(maker, reply, now)]
 
     def _copy_refusal(self, request: CopyOutputs) -> str:
         """Return why a page that has been fetched cannot be published, or "" if it can.

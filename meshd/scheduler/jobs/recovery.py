@@ -17,12 +17,11 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import (
-    BlobUnwanted,
-    BlobWanted,
     Effect,
     Event,
     JobForgotten,
     JobRetried,
+    OwnerKind,
     PayloadArrived,
     Persist,
     RosterLoaded,
@@ -402,9 +401,9 @@ class JobRecovery:
         if view is not None and self._is_unknown(view.job):
             if not inquiry.pins:
                 inquiry.pins = sorted({cid for cid in view.row.spec.cids if cid in self._stored})
-                effects += [BlobWanted(cid, self._me, MINUTE) for cid in inquiry.pins]
+                self._scheduler.holds.declare(OwnerKind.RECOVERY, inquiry.job, inquiry.pins)
             return effects
-        effects += map(BlobUnwanted, inquiry.pins)
+        self._scheduler.holds.release(OwnerKind.RECOVERY, inquiry.job)
         inquiry.pins = []
         if view is None or view.row.status is JobStatus.COMPLETED or self._is_search_over(now):
             del self._inquiries[inquiry.job]

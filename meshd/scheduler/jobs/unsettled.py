@@ -2,7 +2,7 @@
 
 This is the participant's side of a two-phase commit. A publication is *in doubt* until a guardian
 says which run of its shard was delivered. All runs of a shard use the same names, so a node keeps
-those that it cannot show as *staged* runs: their blobs are pinned, but they have no names.
+those that it cannot show as *staged* runs: their blobs are held, but they have no names.
 
 A delivery is final only once its job has ended, because the shards of a lost sink run again. Until
 then the node polls the guardians, with one question for all of the job's delivered outputs.
@@ -10,14 +10,14 @@ then the node polls the guardians, with one question for all of the job's delive
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
-from meshd.core import BlobUnwanted, Effect, FileAdded, FileRemoved, Note, Persist
+from meshd.core import Effect, FileAdded, FileRemoved, Note, OwnerKind, Persist
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
@@ -126,15 +126,26 @@ class UnsettledPublications:
         publication = self.get(key)
         return publication is not None and len(publication.staged) >= STAGED_RUNS_MAX
 
-    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        """Load the publications after a restart, and pin the blobs of their staged runs."""
-        effects: list[Effect] = []
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
+        """Load the publications after a restart, and hold the blobs of their staged runs."""
         for key, value in rows:
             if key.startswith(PUBLICATION_ROW):
                 publication = publication_rows.decode(value)
                 self._doubt(publication, now + ASKING.first_ns)
-                effects += [pin for run in publication.staged for pin in self._files.pin(run.files)]
-        return effects
+                self._hold(publication)
+
+    def _hold(self, publication: UnsettledOutputs) -> None:
+        cids = (file.cid for run in publication.staged for file in run.files)
+        self._files.holds.declare(OwnerKind.STAGED, owner_key(publication.key), cids)
+
+    def _persist(self, publication: UnsettledOutputs) -> Persist:
+        """Return the write of a publication's row, and hold the blobs of its staged runs."""
+        self._hold(publication)
+        return Persist(_row_key(publication), msgspec.msgpack.encode(publication))
+
+    def _delete(self, publication: UnsettledOutputs) -> Persist:
+        self._files.holds.release(OwnerKind.STAGED, owner_key(publication.key))
+        return Persist(_row_key(publication), None)
 
     # --- the first phase ------------------------------------------------------------------------
 
@@ -149,10 +160,9 @@ class UnsettledPublications:
         earlier = self.get(new.key)
         taken = {file for each in run.files if (file := self._files.get(each.name)) and file.copy}
         is_staged = not taken <= self._files.in_doubt or bool(earlier and earlier.was_delivered)
-        effects = self._files.pin(run.files) if is_staged else self._displace(new, run, taken)
+        effects = [] if is_staged else self._displace(new, run, taken)
         publication = self._take(new.key) if earlier else new
-        repeated = [each for each in publication.staged if _is_same(each, run)]
-        staged = tuple(each for each in publication.staged if each not in repeated)
+        staged = tuple(each for each in publication.staged if not _is_same(each, run))
         publication = replace(
             publication,
             guardians=tuple(dict.fromkeys((*new.guardians, *publication.guardians)))[:ASKED_MAX],
@@ -165,7 +175,7 @@ class UnsettledPublications:
         # The maker asks when its lease ends. The other node does not learn of that.
         is_maker = new.outputs.maker == self._me
         self._doubt(publication, publication.kept_at if is_maker else now + ASKING.first_ns)
-        return [_persist(publication), *effects, *_unpin(repeated)]
+        return [self._persist(publication), *effects]
 
     def _displace(
         self, new: UnsettledOutputs, run: RunFiles, taken: set[PublishedFile]
@@ -182,8 +192,7 @@ class UnsettledPublications:
             other = self._files.other_holder(files[0].name) if files else None
             staged = (*old.staged, RunFiles(old.listing, files, other, run.is_foreign))
             self._doubts[old.key] = replace(old, files=(), listing=None, staged=staged)
-            effects += self._files.pin(files)
-            effects += [] if old.key == new.key else [_persist(self._doubts[old.key])]
+            effects += [] if old.key == new.key else [self._persist(self._doubts[old.key])]
             effects += [FileRemoved(file.name) for file in shown if file.name not in names]
         return effects
 
@@ -266,14 +275,13 @@ class UnsettledPublications:
             if publication.lost_sinks < lost_sinks:
                 self._doubt(replace(self._take(publication.key), lost_sinks=lost_sinks), now)
             elif not answer.is_running:
-                effects.append(Persist(_row_key(self._take(publication.key)), None))
+                effects.append(self._delete(self._take(publication.key)))
         return effects
 
     def _settle(self, answer: OutputsSettled, now: Instant) -> list[Effect]:
         """End a doubt: give the delivered run's files to standing jobs, and withdraw any others."""
         publication = self._take((answer.outputs, answer.page))
         outputs = publication.outputs
-        unpinned = _unpin(publication.staged)
         shown = self._shown(publication)
         winner = _staged_winner(publication, answer.listing)
         is_other = answer.listing is not None and publication.listing not in (None, answer.listing)
@@ -286,16 +294,16 @@ class UnsettledPublications:
         else:
             note = Note("outputs-withdrawn", {"job": outputs.job, "shard": outputs.shard})
             removed = (FileRemoved(file.name) for file in shown)
-            return [Persist(_row_key(publication), None), *removed, *unpinned, note]
+            return [self._delete(publication), *removed, note]
         if not answer.is_running:
-            return [Persist(_row_key(publication), None), *effects, *unpinned]
+            return [self._delete(publication), *effects]
         lost_sinks = answer.lost_sinks or 0
         publication = replace(publication, lost_sinks=lost_sinks, was_delivered=True, staged=())
         if outputs.job not in self._delivered:
             ask_at = now + self._router.pace.stretch(ASKING.first_ns)
             self.retries.add(outputs.job, ask_at, timeouts=1)
         self._delivered.setdefault(outputs.job, {})[publication.key] = publication
-        return [_persist(publication), *effects, *unpinned]
+        return [self._persist(publication), *effects]
 
     def _promote(
         self, publication: UnsettledOutputs, run: RunFiles, now: Instant
@@ -336,12 +344,10 @@ def _is_same(run: RunFiles, other: RunFiles) -> bool:
     return run.listing == other.listing and (run.listing is not None or run.files == other.files)
 
 
-def _unpin(runs: Iterable[RunFiles]) -> list[Effect]:
-    return [BlobUnwanted(file.cid) for run in runs for file in run.files]
-
-
-def _persist(publication: UnsettledOutputs) -> Persist:
-    return Persist(_row_key(publication), msgspec.msgpack.encode(publication))
+def owner_key(key: OutputPage) -> tuple[JobId, int, NodeId, int]:
+    """Return the key under which the blobs of a page of outputs are held."""
+    outputs, page = key
+    return outputs.job, outputs.shard, outputs.maker, page
 
 
 def _row_key(publication: UnsettledOutputs) -> str:
