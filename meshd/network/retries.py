@@ -144,7 +144,9 @@ class RetryQueue(Generic[Key, Message]):
         """
         request = self._requests.setdefault(key, _Request())
         request.tried_at = now
-        delay_ns = self._router.pace.stretch(self._backoff.delay_ns(request.timeouts))
+        # A message that is not due may take the place of an early retry, so it does not back off.
+        timeouts = 0 if key in self._timers else request.timeouts
+        delay_ns = self._router.pace.stretch(self._backoff.delay_ns(timeouts))
         answers = {node: self._answer_at(node, now) for node in nodes}
         self._await(key, {node: None not in (at, message) for node, at in answers.items()})
         effects: list[Effect] = []
