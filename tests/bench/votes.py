@@ -19,13 +19,13 @@ import protocols
 from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
 from protocols.job import Finished, Leased, Offer, Renew, ResultReady, ResultStored
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId, NodeId
+from tests.scheduler.jobs.coordinator_harness import lone_coordinator
 
 RIGHT = cid_of(b"right")
 """The correct output of every shard."""
@@ -92,7 +92,7 @@ class Ballot:
         for node in nodes:
             router.handle(StatementAccepted(node, Presence(node, node, ()), 0), 0)
             loads.set_idle_beacon(node, Beacon(4 * (node != LEADER), 0, 0, 0, 1.0, ("command",)), 0)
-        self._coordinator = JobCoordinator(LEADER, router, loads, Random(seed))
+        self._coordinator = lone_coordinator(router, loads, Random(seed))
         self._voters = voters
         self._rng = Random(seed)
         self._faulty = self._rng.sample(nodes[1:], voters.faulty)

@@ -10,11 +10,11 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator import coordinator as coordinating
-from meshd.scheduler.jobs.coordinator import leases as leasing
-from meshd.scheduler.jobs.coordinator import stages, verification
+from meshd.scheduler.jobs.coordinator import deliveries, stages, verification
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
-from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
@@ -38,7 +38,7 @@ def offer_before_commit(original):
     return lambda effects: sorted(effects, key=lambda e: isinstance(e, Persist))
 
 
-@mutant("a delivery is reported and not written", Leases, "deliver")
+@mutant("a delivery is reported and not written", Deliveries, "deliver")
 def delivery_not_persisted(original):
     def delivered(self, job, shard, output, now):
         return [e for e in original(self, job, shard, output, now) if not isinstance(e, Persist)]
@@ -75,7 +75,7 @@ def epochs_forgotten(original):
     return restore
 
 
-@mutant("an ended lease comes back under the same epoch", Leases, "_requeue")
+@mutant("an ended lease comes back under the same epoch", LeaseGrants, "_requeue")
 def epoch_not_raised(original):
     def take_back(self, job, shard, code, now):
         effects = original(self, job, shard, code, now)
@@ -85,7 +85,7 @@ def epoch_not_raised(original):
     return take_back
 
 
-@mutant("a lease is adopted before its holder agrees", Leases, "adopt")
+@mutant("a lease is adopted before its holder agrees", LeaseGrants, "adopt")
 def adopted_without_consent(original):
     def adopt(self, job, message, node, now):
         effects = original(self, job, message, node, now)
@@ -104,7 +104,7 @@ def lease_not_renewed(original):
     return renew
 
 
-@mutant("the announcement of a result to the sink is never retried", leasing, "DELIVERY_NS")
+@mutant("the announcement of a result to the sink is never retried", deliveries, "DELIVERY_NS")
 def result_announced_once(original):
     return 1 << 60
 
@@ -157,7 +157,7 @@ def piece_asked_once(original):
     return 1 << 50
 
 
-@mutant("a shard is given up without a reason", Leases, "_requeue")
+@mutant("a shard is given up without a reason", LeaseGrants, "_requeue")
 def reclaim_without_a_code(original):
     return lambda self, job, shard, code, now: original(self, job, shard, "", now)
 

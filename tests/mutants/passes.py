@@ -9,7 +9,7 @@ from meshd.network.membership import membership
 from meshd.routing.tolerances import Tolerance
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.lease_deadline import LeaseDeadlines
-from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.guardian import replicator
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.placement import gaps, replicas
@@ -127,7 +127,7 @@ def late_link_never_closes(original):
 
 @mutant(
     "a holder that is lost behind a gap is told to stop",
-    Leases,
+    LeaseGrants,
     "_give_up_on_holder",
     among=MISSED_PASSES,
 )
@@ -137,13 +137,13 @@ def absent_holder_released(original):
 
 @mutant(
     "a returning holder's run is adopted although its inputs changed",
-    Leases,
+    LeaseGrants,
     "_on_return",
     among=MISSED_PASSES,
 )
 def adopted_with_old_inputs(original):
     def on_return(self, job, node, claim, now):
-        former = job.watches[claim.shard].former
+        former = job.claims.former.get(claim.shard, {})
         if node in former:
             former[node] = former[node]._replace(inputs=offers.digest_of_inputs(job, claim.shard))
         return original(self, job, node, claim, now)

@@ -11,6 +11,7 @@ from meshd.scheduler.placement import slots
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule
 from protocols.files import OutputsSettled
+from protocols.job import Decline
 from tests.mutants.registry import mutant
 from tests.mutants.seed_kinds import CLUSTERS
 
@@ -37,11 +38,14 @@ def backfill_delays(original):
     ]
 
 
-@mutant("a shard that makes way counts as failed", Leases, "_on_declined", among=CLUSTERS)
+@mutant("a shard that makes way counts as failed", Leases, "on_message", among=CLUSTERS)
 def making_way_costs_a_retry(original):
-    return lambda self, job, node, decline, now: self._on_failed(
-        job, decline.shard, decline.code, "", now
-    )
+    def on_message(self, job, node, message, now):
+        if isinstance(message, Decline):
+            return self.setbacks.on_failed(job, message.shard, message.code, "", now)
+        return original(self, job, node, message, now)
+
+    return on_message
 
 
 @mutant(

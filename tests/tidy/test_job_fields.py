@@ -38,5 +38,5 @@ def test_no_other_module_changes_a_job() -> None:
 
 
 def test_each_kind_of_change_is_found() -> None:
-    code = "job.place_at = 1; watch.deliveries += 1; del job.absent[0]; job.being_placed.add(0)"
+    code = "job.place_at = 1; watch.work_ns += 1; del job.waiting[0]; job.being_placed.add(0)"
     assert len(changes(ast.parse(f"{code}; x = job.place_at; job.place_by(0)"))) == 4

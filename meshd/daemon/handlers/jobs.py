@@ -713,7 +713,7 @@ class JobsApi:
         names = view.row.input_names or ()
         row = shard.row
         job = self._scheduler.coordinator.store.jobs.get(view.job)
-        reasons = job.watches[shard.index].reasons if job else {}
+        reasons = job.watches[shard.index].setbacks.reasons if job else {}
         return ShardStatus(
             shard=shard.shard,
             copy=shard.index != shard.shard,

@@ -17,7 +17,9 @@ from meshd.core import (
 )
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
+from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
@@ -55,7 +57,7 @@ class CoordinatorHarness:
             self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
         self.loads = LoadTable(A, self.router)
         self.publish_beacons(T0)
-        self.coordinator = JobCoordinator(A, self.router, self.loads, Random(1))
+        self.coordinator = lone_coordinator(self.router, self.loads, Random(1))
 
     def publish_beacons(self, at: int, *nodes: NodeId) -> None:
         for node in nodes or (B, C, D):
@@ -70,7 +72,7 @@ class CoordinatorHarness:
         """Expire the lease of a shard, and return the resulting effects."""
         job = self.coordinator.store.jobs[J]
         return [
-            *self.coordinator._leases.expire(job, shard, T0),
+            *self.coordinator._grants.expire(job, shard, T0),
             *self.coordinator._advance(job, T0),
         ]
 
@@ -84,6 +86,20 @@ class CoordinatorHarness:
         job = self.coordinator.find(J)
         assert job is not None
         return job.row.status, job.row.code
+
+
+class LoneReplicator(JobReplicator):
+    """A replicator that never finds other guardians for a job."""
+
+    def replicate(self, job: object, now: int, **options: bool) -> list[Effect]:
+        return []
+
+
+def lone_coordinator(router: Router, loads: LoadTable, rng: Random) -> JobCoordinator:
+    """Return a coordinator whose jobs are not replicated."""
+    me = router.directory.me
+    replicator = LoneReplicator(me, router, loads, lambda job: None, Random(0))
+    return JobCoordinator(me, router, loads, rng, replicator)
 
 
 def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:

@@ -54,7 +54,7 @@ def report_checkpoint(harness, inputs):
 def lose_both_stages(harness):
     job = harness.coordinator.store.jobs[J]
     for shard in (1, 0):
-        harness.coordinator._leases.reclaim(job, shard, "lease-expired", T0)
+        harness.coordinator._grants.reclaim(job, shard, "lease-expired", T0)
     harness.coordinator.wake(T0)
 
 

@@ -18,7 +18,7 @@ from meshd.core import (
 )
 from meshd.scheduler.jobs.coordinator import coordinator as limits
 from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.coordinator.leases import FAILURES_MAX
+from meshd.scheduler.jobs.coordinator.setback_table import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement.explain import FIRST
 from protocols.job import (
@@ -271,7 +271,7 @@ def test_shard_that_failed_at_a_node_goes_to_another_first() -> None:
     harness = CoordinatorHarness()
     harness.submit()
     assert offers(harness.coordinator.on_message(B, finished(code="crashed"), T0)) == [(C, 0, 2)]
-    assert harness.coordinator.store.jobs[J].watches[0].reasons[B] == "run failed: crashed"
+    assert harness.coordinator.store.jobs[J].watches[0].setbacks.reasons[B] == "run failed: crashed"
 
 
 def test_offer_that_cannot_arrive_goes_to_another_node_at_once() -> None:
@@ -376,5 +376,7 @@ def test_a_result_keeps_its_receipt_if_the_lease_ends_while_it_is_committed() ->
     proposed = harness.row().delivered(ResultStored(J, 0, 1, OUT, 0))
     harness.expire_lease(0)
     assert harness.row().receipt is None
-    harness.coordinator._leases.deliver(harness.coordinator.store.jobs[J], 0, proposed, T0)
+    harness.coordinator._leases.deliveries.deliver(
+        harness.coordinator.store.jobs[J], 0, proposed, T0
+    )
     assert (harness.row().phase, harness.row().receipt) == (Phase.DELIVERED, b"signed by B")

@@ -10,6 +10,7 @@ from meshd.core import BlobStored, Persist, StatementAccepted
 from meshd.scheduler.jobs.coordinator import offers as offering
 from meshd.scheduler.jobs.coordinator.lease_grants import FILES_NOT_PASSED
 from meshd.scheduler.jobs.coordinator.requests import request_for
+from meshd.scheduler.jobs.coordinator.setback_table import PASSING_FAILURES_MAX
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
@@ -129,7 +130,7 @@ def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
     for number, name in zip((*job.copies[0], *job.copies[1]), "aabc", strict=True):
         if harness.row(number).holder is None:
             node = D if number > 2 else C
-            harness.coordinator._leases.grant(job, number, node, T0, Lot(SECOND))
+            harness.coordinator._grants.grant(job, number, node, T0, Lot(SECOND))
         finish(harness, number, cid_of(name.encode()))
     assert job.outputs == {0: (OUT, (cid_of(b"a"),)), 1: (OUT, None)}
     assert offering.passed_files(job, 2) is None
@@ -156,7 +157,7 @@ def test_a_shard_waits_for_room_and_keeps_its_passed_files(code, message):
     harness.submit(shards=CHAIN, retries=0)
     finish(harness, 0)
     job = harness.coordinator.store.jobs[J]
-    for _ in range(offering.PASSING_FAILURES_MAX):
+    for _ in range(PASSING_FAILURES_MAX):
         finish(harness, 1, code=code, message=message, output=None)
     assert offering.passed_files(job, 1) and "discarded" not in log_of(harness)
     assert (job.lack_of_room[1], harness.row(1).failures) == (code, 0)
@@ -222,7 +223,7 @@ def test_a_backup_that_wins_is_shown_in_the_row_of_its_shard():
     harness.submit()
     job = harness.coordinator.store.jobs[J]
     job.add_copy(0)
-    harness.coordinator._leases.grant(job, 1, D, T0, Lot(SECOND))
+    harness.coordinator._grants.grant(job, 1, D, T0, Lot(SECOND))
     receipt = SignedReceipt(b"receipt", b"signature")
     _, effects = finish(harness, 1, receipt=receipt, wall_ns=7)
     assert (B, "overtaken") in [(to, getattr(m, "code", "")) for to, m in messages(effects)]

@@ -8,7 +8,7 @@ from meshd.core import Effect, Persist
 from meshd.scheduler.jobs.coordinator import coordinator as booking
 from meshd.scheduler.jobs.coordinator.job_log import LOG_CHARS_MAX
 from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.coordinator.leases import FAILURES_MAX
+from meshd.scheduler.jobs.coordinator.setback_table import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.job import (
     Accept,

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
+from meshd.scheduler.jobs.coordinator.setback_table import Cause, Setback
 from meshd.scheduler.jobs.holder.stealing import (
     REPROPOSE_NS,
     REQUESTS_MAX,
@@ -122,17 +123,17 @@ def test_a_shard_that_was_spread_stays_where_it_is() -> None:
 
 
 @pytest.mark.parametrize(
-    ("outcome", "until", "moves"),
-    [("declined", T0, True), ("declined", T0 + 1, False), ("run failed", T0, False)],
+    ("cause", "until", "moves"),
+    [(Cause.DECLINED, T0, True), (Cause.DECLINED, T0 + 1, False), (Cause.RUN_FAILED, T0, False)],
 )
 def test_a_shard_moves_to_a_node_that_declined_it_but_not_to_one_that_failed_it(
-    outcome: str, until: int, moves: bool
+    cause: Cause, until: int, moves: bool
 ) -> None:
     harness = CoordinatorHarness()
     harness.submit()
     harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
     (job,) = harness.coordinator.store.jobs.values()
-    job.watches[0].exclude(C, until, outcome, "some-code")
+    job.set_back(0, Setback(cause, C, "some-code", until))
     assert bool(harness.coordinator.on_yield(B, Yield(J, 0, 1, C), T0)) == moves
 
 

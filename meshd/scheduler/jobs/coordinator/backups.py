@@ -12,7 +12,7 @@ from meshd.core import Effect
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.store import JobStore
@@ -41,13 +41,13 @@ class Backups:
     def __init__(
         self,
         store: JobStore,
-        leases: Leases,
+        grants: LeaseGrants,
         loads: LoadTable,
         broker: ResourceBroker,
         constraints: PlacementConstraints,
     ) -> None:
         self._store = store
-        self._leases = leases
+        self._grants = grants
         self._loads = loads
         self._broker = broker
         self._constraints = constraints
@@ -120,7 +120,7 @@ class Backups:
         number = job.add_copy(placement.shard)
         kept = self._store.keep_job(job)
         lot = placement.lot
-        return [kept, *self._leases.grant(job, number, placement.node, now, lot, placement.booking)]
+        return [kept, *self._grants.grant(job, number, placement.node, now, lot, placement.booking)]
 
 
 def _are_few(job: ActiveJob) -> bool:

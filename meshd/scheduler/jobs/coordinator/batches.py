@@ -95,8 +95,8 @@ class ShardBatcher:
             free = (
                 number
                 for number in job.waiting
-                if number not in job.being_placed and number not in job.absent
-                if each.node not in job.watches[number].declined
+                if number not in job.being_placed and number not in job.claims.absent
+                if each.node not in job.watches[number].setbacks.avoided
             )
             yield each.node, list(islice(free, max(0, room)))
 

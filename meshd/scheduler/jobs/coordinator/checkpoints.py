@@ -35,7 +35,7 @@ class Checkpoints:
     """
 
     def __init__(
-        self, me: NodeId, store: JobStore, replicator: JobReplicator | None, pace: Pace = REAL_TIME
+        self, me: NodeId, store: JobStore, replicator: JobReplicator, pace: Pace = REAL_TIME
     ) -> None:
         self._me = me
         self._store = store
@@ -68,7 +68,7 @@ class Checkpoints:
             checkpoint = self._arriving.pop(key)
             is_newer = self._is_newer(checkpoint)
             effects += self.keep(checkpoint)
-            if is_newer and self._replicator:
+            if is_newer:
                 effects += self._replicator.replicate_checkpoint(checkpoint, now)
             if sender := self._senders.pop(key, None):
                 effects += self._acknowledge(checkpoint, *sender, now)
@@ -137,7 +137,7 @@ class Checkpoints:
 
     def restore(self, job: ActiveJob) -> list[Effect]:
         """Pin a job's checkpoints after a restart, and fetch lost ones from its guardians."""
-        guardians = self._replicator.members_of(job.name) if self._replicator else ()
+        guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
         saved = (row.saved for row in job.shards if row.saved is not None)
         return [BlobWanted(cid, source, FETCH_NS, others=tuple(others)) for cid in saved]

@@ -42,6 +42,7 @@ from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.coordinator.requests import may_move, request_for
+from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
 from meshd.scheduler.jobs.coordinator.split import can_split
 from meshd.scheduler.jobs.coordinator.splitter import Splitter
@@ -126,7 +127,7 @@ class JobCoordinator:
         router: Router,
         loads: LoadTable,
         rng: Random,
-        replicator: JobReplicator | None = None,
+        replicator: JobReplicator,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
         is_revoked: Callable[[NodeId], bool] = lambda node: False,
@@ -139,12 +140,13 @@ class JobCoordinator:
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
-        """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me, router.steady)
         rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
-        self._leases = Leases(me, router, loads, self.store, replicator, rule, repairs)
+        self._damage = Damage(me, repairs)
+        self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage)
+        self._grants = self._leases.grants
         self._sink_failover = SinkFailover(
-            me, router, self.store, self._leases, replicator, is_revoked
+            me, router, self.store, self._leases.deliveries, replicator, is_revoked
         )
         self._constraints = constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
@@ -154,9 +156,9 @@ class JobCoordinator:
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
         self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
-            self.store, self._leases, self.broker, voters, batcher, waits
+            self.store, self._grants, self.broker, voters, batcher, waits
         )
-        self._backups = Backups(self.store, self._leases, loads, self.broker, constraints)
+        self._backups = Backups(self.store, self._grants, loads, self.broker, constraints)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
         self._pinning: dict[Cid, dict[JobId, None]] = {}
@@ -182,7 +184,7 @@ class JobCoordinator:
 
     def is_undecided(self, name: JobId) -> bool:
         """Return whether a strict submission may still be either accepted or withdrawn."""
-        end = self._replicator.proposed_end(name) if self._replicator else None
+        end = self._replicator.proposed_end(name)
         job = self.store.jobs.get(name)
         return bool(job and job.awaits_acceptance) or (end is not None and end.code == WITHDRAWN)
 
@@ -206,7 +208,7 @@ class JobCoordinator:
         if explanation is None:
             return None
         placed_at, candidates = explanation
-        reasons = job.watches[shard].reasons if job and shard < len(job.watches) else {}
+        reasons = job.watches[shard].setbacks.reasons if job and shard < len(job.watches) else {}
         return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
 
     def next_deadline(self) -> Instant | None:
@@ -220,16 +222,16 @@ class JobCoordinator:
         effects: list[Effect] = []
         for job in self.store.restore(rows):
             if job.running:
-                self._leases.await_claims(job, now)
+                self._grants.await_claims(job, now)
                 for shard, _ in job.rows_held():
-                    job.expect(shard, now + RESTORED_NS, job.deadline)
+                    job.timers.set(shard, now + RESTORED_NS, job.deadline)
                 effects += [*self._pin(job), *self._leases.checkpoints.restore(job)]
                 effects.append(ReportJob(job.name, "restored"))
-                if self._replicator and not self._is_replicated(job):
+                if not self._replicator.is_replicated(job.name):
                     effects += self._replicator.replicate(job, now, accepted=True)
-                if self._replicator and self._replicator.is_switching_sink(job):
+                if self._replicator.is_switching_sink(job):
                     job.apply(JobEvent.SINK_PROPOSED)
-                if self._replicator and self._replicator.proposed_end(job.name):
+                if self._replicator.proposed_end(job.name):
                     self.store.begin_ending(job, JobEvent.STOPPED)
                 effects += self._settle(job, now)
         return effects
@@ -282,8 +284,7 @@ class JobCoordinator:
 
     def _submit_refusal(self, name: JobId) -> str:
         """Return the code with which a new job of this id is refused, or "" if it may start."""
-        is_replica = self._replicator is not None and self._replicator.is_replicated(name)
-        if name in self.store.jobs or is_replica:
+        if name in self.store.jobs or self._replicator.is_replicated(name):
             return JOB_EXISTS
         return "book-full" if len(self.store.running) >= JOBS_MAX else ""
 
@@ -304,10 +305,8 @@ class JobCoordinator:
         effects: list[Effect] = [self.store.keep_job(job)]
         at_once = costs.size_bytes(spec.cids) <= LIGHT_BYTES
         job.on_sized(0 if at_once else costs.size_bytes(set(spec.cids)))
-        replicated: list[Effect] = []
-        if self._replicator:
-            replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
-        if not self._is_replicated(job) and not is_strict:
+        replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
+        if not self._replicator.is_replicated(job.name) and not is_strict:
             effects.append(ReportJob(job.name, "accepted"))
         # Send the offers first, because running the shards takes longer than replicating the job.
         return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
@@ -344,7 +343,7 @@ class JobCoordinator:
         if job is None or refusal:
             note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
             if isinstance(message, Accept | Finished):
-                return [note, *self._leases.refuse(job, source, message, refusal, now)]
+                return [note, *self._grants.refuse(job, source, message, refusal, now)]
             return [note]
         if isinstance(message, ResultUnavailable) and message.code == RESULTS_LOST:
             return persist_first(self._sink_failover.on_results_lost(job, now))
@@ -352,7 +351,7 @@ class JobCoordinator:
             if isinstance(message, ResultStored):
                 self._splitter.on_stored(job, message, now)
             return []
-        if isinstance(message, ResultStored) and self._is_replicated(job):
+        if isinstance(message, ResultStored) and self._replicator.is_replicated(job.name):
             return self._propose_result(job, message, now)
         if isinstance(message, Finished) and message.code == "ok":
             self._learn(job, source, message, now)
@@ -394,14 +393,14 @@ class JobCoordinator:
             job = self.store.jobs.get(lease.job)
             refusal = _refusal(job, source, lease)
             if job is None or refusal:
-                effects += self._leases.refuse(job, source, lease, refusal, now)
+                effects += self._grants.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
                 self._sink_failover.on_result_waiting(job, now)
-                effects += self._leases.announce_result(job, lease.shard, now)
+                effects += self._leases.deliveries.announce_result(job, lease.shard, now)
             elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
-                effects += self._leases.on_accept(job, lease.shard, source, now)
+                effects += self._grants.on_accept(job, lease.shard, source, now)
             else:
-                effects += self._leases.on_renewal(job, lease, now)
+                effects += self._grants.on_renewal(job, lease, now)
         return persist_first(effects)
 
     def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:
@@ -411,7 +410,7 @@ class JobCoordinator:
             return []
         if job.shards[finished.shard].phase not in (Phase.OFFERED, Phase.HELD):
             return []
-        expired = self._leases.expire(job, finished.shard, now, is_trusted=False)
+        expired = self._grants.expire(job, finished.shard, now, is_trusted=False)
         return persist_first([*expired, *self._advance(job, now)])
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
@@ -448,8 +447,8 @@ class JobCoordinator:
         move = self.broker.move(request_for(job, work, [number]), source, node, now)
         if move is None:
             return []
-        effects = self._leases.reclaim(job, number, "moved", now)
-        effects += self._leases.grant(job, number, node, now, move.lot, move.booking)
+        effects = self._grants.reclaim(job, number, "moved", now)
+        effects += self._grants.grant(job, number, node, now, move.lot, move.booking)
         return persist_first(effects)
 
     # --- other events and timers ----------------------------------------------------------------
@@ -467,7 +466,7 @@ class JobCoordinator:
         for job in self.store.begun().values():
             shard = job.take_sent(lost.packet)
             if shard is not None:
-                effects = self._leases.on_packet_lost(job, shard, lost, now)
+                effects = self._grants.on_packet_lost(job, shard, lost, now)
                 return [*effects, *(self._settle(job, now) if job.failure_code else [])]
         return []
 
@@ -490,7 +489,7 @@ class JobCoordinator:
             if not is_gone:
                 shards = self._dispatcher.worth_copying(job, node, shards, now)
             for shard in shards:
-                effects += self._leases.expire(job, shard, now)
+                effects += self._grants.expire(job, shard, now)
             effects += self._advance(job, now) if shards else []
         return persist_first(effects)
 
@@ -515,7 +514,7 @@ class JobCoordinator:
             if job := self.store.jobs.get(name):
                 job.on_unpinned(failed.cid)
             if job and job.running and failed.code == "blob-missing":
-                job.fail(DAMAGED if self._leases.damage.was_damaged(failed.cid) else failed.code)
+                job.fail(DAMAGED if self._damage.was_damaged(failed.cid) else failed.code)
                 job.place_by(now)
 
     def wake(self, now: Instant) -> list[Effect]:
@@ -525,8 +524,8 @@ class JobCoordinator:
         due = self.store.take_due(now)
         # Expire leases first, so that no new offer refers to an output that has been lost.
         for job in due:
-            for shard in job.expired(now) if now < job.deadline else ():
-                effects += self._leases.on_timer(job, shard, now)
+            for shard in job.timers.pop_due(now) if now < job.deadline else ():
+                effects += self._grants.on_timer(job, shard, now)
         effects += self._dispatcher.offer_placed(now)
         woken: set[JobId] = set()
         # A job that finds room calls the next in the queue, which is then due as well.
@@ -559,7 +558,7 @@ class JobCoordinator:
             job.on_accepted()
             self._sink_failover.review(job, now)
             effects += [ReportJob(job.name, "accepted"), *self._advance(job, now)]
-        while self._replicator and (events := self._replicator.take_events()):
+        while events := self._replicator.take_events():
             for event in events:
                 # A restored node keeps ended jobs that it does not lead (see `recovery`).
                 known = self.store.jobs.get(event.job) if is_start else None
@@ -597,9 +596,6 @@ class JobCoordinator:
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)
 
-    def _is_replicated(self, job: ActiveJob) -> bool:
-        return self._replicator is not None and self._replicator.is_replicated(job.name)
-
     def _newly_durable(self) -> list[ActiveJob]:
         """Return the strict submissions that may now be accepted."""
         waiting = self._accepting.items()
@@ -607,7 +603,7 @@ class JobCoordinator:
         return [job for job in self._accepting.values() if self._is_durable(job)]
 
     def _is_durable(self, job: ActiveJob) -> bool:
-        return not self._replicator or self._replicator.durability(job.name, job.row.spec).is_safe
+        return self._replicator.durability(job.name, job.row.spec).is_safe
 
     def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
         """Propose a result that the sink has stored to the job's Raft group.
@@ -615,9 +611,9 @@ class JobCoordinator:
         If it is the last result, the end of the job is proposed in the same commit.
         """
         row = job.shards[stored.shard]
-        if self._replicator is None or row.phase is not Phase.FINISHED:
+        if row.phase is not Phase.FINISHED:
             return []
-        job.on_answered(stored.shard)  # The commit may have to wait.
+        job.announcements.on_answered(stored.shard)  # The commit may have to wait.
         shard = job.shard_of(stored.shard)
         rows = result_rows(job, {shard: row.delivered(stored)})
         if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):
@@ -633,7 +629,7 @@ class JobCoordinator:
             if number > len(job.row.sinks):
                 effects += self._sink_failover.switch_sink(job, sink, now)
         for shard, row in results_of(rows, job.row).items():
-            effects += self._leases.deliver(job, job.shard_of(shard), row, now)
+            effects += self._leases.deliveries.deliver(job, job.shard_of(shard), row, now)
         ended = end_of(job.row, rows)
         if ended.status is not JobStatus.RUNNING:
             return [*effects, *self._close(job, ended, now)]
@@ -653,7 +649,7 @@ class JobCoordinator:
             steady = self.store.steady
             row = replace(row, ahead_ns=steady.ahead_ns - (now - steady.earliest(now)) or None)
         job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
-        self._leases.await_claims(job, now)
+        self._grants.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         self._sink_failover.review(job, now)
         _mark_delivered(job, results_of(event.rows, row))
@@ -673,8 +669,8 @@ class JobCoordinator:
         effects = self._settle(job, now)
         if job.search_at is None or job.search_at > now:
             return effects
-        self._leases.review_absent(job, now)
-        effects += self._leases.review_inputs(job, now)
+        self._grants.review_absent(job, now)
+        effects += self._leases.setbacks.review_inputs(job, now)
         if job.failure_code or job.is_exhausted:
             return persist_first([*effects, *self._settle(job, now)])
         if self._splitter and self._splitter.takes(job):
@@ -714,7 +710,7 @@ class JobCoordinator:
     def _pin(self, job: ActiveJob) -> list[Effect]:
         """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
-        guardians = self._replicator.members_of(job.name) if self._replicator else ()
+        guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
         for cid in job.blobs:
             self._pinning.setdefault(cid, {})[job.name] = None
@@ -740,7 +736,7 @@ class JobCoordinator:
         row = replace(job.row, status=status, code=code, ended_at=now, cancelled_by=by)
         self.store.begin_ending(job, cause)
         self.queue.remove(job, now)
-        if self._replicator and self._is_replicated(job):
+        if self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, end_row(row), now)
         return self._close(job, row, now)
 
@@ -756,7 +752,7 @@ class JobCoordinator:
             effects.append(Note("job-cancelled", {"job": job.name, **row.cancelled_by.log_fields}))
         code = row.code if row.code in JOB_END_CODES else JOB_ENDED
         for shard, _ in job.rows_held():
-            effects += self._leases.release(job, shard, code, now)
+            effects += self._grants.release(job, shard, code, now)
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
         return [*effects, *self._end_children(job, now), *self._unpin(job)]

@@ -10,7 +10,7 @@ from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher, is_tiny
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
-from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
@@ -49,7 +49,7 @@ class ShardDispatcher:
     def __init__(
         self,
         store: JobStore,
-        leases: Leases,
+        grants: LeaseGrants,
         broker: ResourceBroker,
         voters: LastVoters,
         batcher: ShardBatcher | None,
@@ -59,13 +59,13 @@ class ShardDispatcher:
         self._batcher = batcher
         self._voters = voters
         self._store = store
-        self._leases = leases
+        self._grants = grants
         self._broker = broker
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.on_attempt()
-        backlogged = self._leases.backlogged(now)
+        backlogged = self._grants.backlogged(now)
         if times := [at for node, at in backlogged.items() if job.unfinished[node]]:
             self._waits.queue.remove(job, now)
             job.place_by(min(times))
@@ -94,7 +94,7 @@ class ShardDispatcher:
         self, job: ActiveJob, holder: NodeId, shards: list[int], now: Instant
     ) -> list[int]:
         """Return those shards of a suspect behind a gap that another node would deliver sooner."""
-        rows = [shard for shard in shards if self._leases.may_return(job, shard, now)]
+        rows = [shard for shard in shards if self._grants.may_return(job, shard, now)]
         chosen: list[int] = []
         for work, group in stages.by_work(job, rows):
             bookings = {shard: job.watches[shard].booking for shard in group}
@@ -127,7 +127,7 @@ class ShardDispatcher:
         if self._batcher is None or not job.waiting or not job.running:
             return []
         if is_tiny(job):
-            if isinstance(report, Finished) and report.code == "ok" and now >= job.claims_until:
+            if isinstance(report, Finished) and report.code == "ok" and now >= job.claims.until:
                 job.on_placeable()
                 job.place_by(now + NEXT_OFFERS_NS)
                 return self._offer_batches(job, self._batcher.refill(job, node, now), now)
@@ -146,7 +146,7 @@ class ShardDispatcher:
         for node, shards in batches:
             effects += dict.fromkeys(push for i in shards for push in offers.pushed(job, i, node))
             for shard in shards:
-                effects += self._leases.grant(job, shard, node, now, lot)
+                effects += self._grants.grant(job, shard, node, now, lot)
                 job.watches[shard].on_batched(now)
                 self._waits.charge(job, shard, now)
         return effects
@@ -187,7 +187,7 @@ class ShardDispatcher:
                 job.place_by(now)  # Place the verification copies next, on different nodes.
             unplaced = [placement.shard for placement in placements if placement.node is None]
             for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
-                effects += self._leases.release_gang(job, gang, now)
+                effects += self._grants.release_gang(job, gang, now)
             if unplaced:
                 effects += self._waits.on_unplaced(job, unplaced, now)
             else:
@@ -200,11 +200,11 @@ class ShardDispatcher:
         job.on_decided(shard)
         if node is None or not stages.may_start(job, shard):
             return []
-        if shard not in job.gangs and (room_at := self._leases.backlogged(now).get(node)):
+        if shard not in job.gangs and (room_at := self._grants.backlogged(now).get(node)):
             job.place_by(room_at)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
-        granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
+        granted = self._grants.grant(job, shard, node, now, placement.lot, placement.booking)
         self._waits.charge(job, shard, now)
         return [*pushed, *granted]

@@ -8,6 +8,7 @@ run while an outage of the holder, or a partition of this node, can explain the 
 from __future__ import annotations
 
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -60,7 +61,8 @@ class HeldInputs:
             self._missed[holder] = (issued_at, now)
         waited_ns = now - self._missed[holder][1]
         delay_ns = REVIEW_MAX_NS // 4 if is_excused else waited_ns // 8
-        job.await_holder(number, holder, now + min(max(REVIEW_MIN_NS, delay_ns), REVIEW_MAX_NS))
+        review_at = now + min(max(REVIEW_MIN_NS, delay_ns), REVIEW_MAX_NS)
+        job.claims.hold_back(number, AbsentHolder(holder, review_at, review_at, has_input=True))
         return waited_ns < self._patience_ns(job, holder, now)
 
     def _is_gone(self, node: NodeId) -> bool:

@@ -2,22 +2,25 @@
 
 `ActiveJob` has one row for each shard of the job specification, in order, followed by one row for
 each redundant copy that is run to verify a result. A row (`ShardRow`) holds what must survive a
-restart. The `ShardWatch` with the same index holds the row's timers and other volatile state.
+restart. The `ShardWatch` with the same index holds the terms of the row's lease and its setbacks.
+The job's `LeaseTimers`, `Claims` and `Announcements` each keep one further kind of volatile state.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.coordinator import verification
+from meshd.scheduler.jobs.coordinator.announcements import Announcements
+from meshd.scheduler.jobs.coordinator.claims import Claims
 from meshd.scheduler.jobs.coordinator.job_log import JobLog
+from meshd.scheduler.jobs.coordinator.lease_timers import LeaseTimers
 from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.setback_table import Cause, Setback
 from meshd.scheduler.jobs.coordinator.shard_watch import ShardWatch
 from meshd.scheduler.jobs.coordinator.split import SplitState
 from meshd.scheduler.jobs.gangs import gangs_of
@@ -36,16 +39,6 @@ _UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node that has not finished it yet."""
 
 
-class AbsentHolder(NamedTuple):
-    """A node for which a row is kept from placement."""
-
-    node: NodeId
-    due_at: Instant
-    """The time by which its claim should have arrived, or 0 if that is not known yet."""
-    review_at: Instant
-    """The time at which `due_at` is predicted again, or `due_at` itself."""
-
-
 @dataclass(slots=True)
 class ActiveJob:
     """The state of one job on the node that coordinates it.
@@ -62,7 +55,7 @@ class ActiveJob:
     shards: list[ShardRow]
     """The job's rows: one for each shard, followed by one for each verification copy."""
     watches: list[ShardWatch]
-    """The timers and other volatile state of each row, in the same order as `shards`."""
+    """The volatile state of each row, in the same order as `shards`."""
     consumers: list[tuple[int, ...]]
     """The shards that take each shard's output as an input, indexed by the producing shard."""
     copies: list[list[int]]
@@ -71,6 +64,11 @@ class ActiveJob:
     """Number of shards whose output is a final result, that is, not an input of another shard."""
     log: JobLog
     state: JobState
+    timers: LeaseTimers
+    claims: Claims
+    _stir: Callable[[], None]
+    """Tells the store that the job's next deadline may have changed."""
+    announcements: Announcements = field(default_factory=Announcements)
     state_until: Instant | None = None
     """Time at which an ACCEPTING job is withdrawn, or the sink of one AWAITING_SINK is replaced."""
     awaits_acceptance: bool = False
@@ -81,17 +79,8 @@ class ActiveJob:
     """The accepted output and other files of each finished shard, which have won any vote."""
     place_at: Instant | None = None
     """Time of the next attempt to place waiting shards, or None if none is scheduled."""
-    claims_until: Instant = 0
-    """End of the grace period after a takeover or restart, during which no shard is placed.
-
-    During this period, nodes can claim the shards that they are still running.
-    """
     unplaceable_count: int = 0
     """Number of consecutive placement attempts that found no node for at least one shard."""
-    unanswered: dict[int, Instant] = field(default_factory=dict)
-    """The time of the first unanswered announcement of each finished row, oldest first."""
-    sink_heard_at: Instant = 0
-    """Time from which the sink's silence counts, such as that of its latest message."""
     failure_code: str = ""
     """The error code with which the job must fail, or empty while it can still complete."""
     failed: set[int] = field(default_factory=set)
@@ -106,8 +95,6 @@ class ActiveJob:
     """The numbers of the rows for which the broker is currently choosing a node."""
     offered_ahead: set[int] = field(default_factory=set)
     """The numbers of the rows whose offers wait in custody for a contact."""
-    absent: dict[int, AbsentHolder] = field(default_factory=dict)
-    """The node for which each row is held back, such as its holder before a restart."""
     count: Counter[Phase] = field(default_factory=Counter)
     """Number of rows in each phase."""
     stored: int = 0
@@ -126,26 +113,29 @@ class ActiveJob:
     """Time at which the overdue runs are next considered for backup copies, or None."""
     copied_bytes: int = 0
     """Total size of the blobs that each guardian copies, or 0 if that is small or unknown."""
-    stirred: dict[JobId, None] = field(default_factory=dict)
-    """The jobs whose timers may have changed. The store shares it with all of its jobs."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
     unpinned: set[Cid] = field(default_factory=set)
     """The job's blobs that this node could not get, and to which it thus has no reference."""
     has_met_full_store: bool = False
     """Whether any node has lacked room for the job, without which no row need be searched."""
-    _ends: list[tuple[Instant, int]] = field(default_factory=list)
-    """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
 
     @classmethod
     def of(
-        cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow], strict_ns: Duration = 0
+        cls,
+        name: JobId,
+        row: JobRow,
+        me: NodeId,
+        shards: list[ShardRow],
+        strict_ns: Duration = 0,
+        stir: Callable[[], None] = lambda: None,
     ) -> ActiveJob:
         """Build a job's in-memory state from its job row and shard rows.
 
         Args:
             me: This node, which becomes the sink if the row names no sink and no home node.
             strict_ns: Time that a strict submission has to become durable, or 0 for another job.
+            stir: Is called whenever the job's next deadline may have changed.
         """
         spec = row.spec
         consumers = _consumers(row.spec)
@@ -163,26 +153,35 @@ class ActiveJob:
             copies=copies,
             results=sum(not takers for takers in consumers),
             log=JobLog(),
+            timers=LeaseTimers(shards, stir),
+            claims=Claims(stir),
+            _stir=stir,
             state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
             count=Counter(shard.phase for shard in shards),
         )
-        idle = (number for number, each in enumerate(shards) if each.phase is Phase.WAITING)
-        job.waiting = dict.fromkeys(number for number in idle if not job.is_backup(number))
         if strict_ns:
             job.state = JobState.ACCEPTING
             job.state_until = min(row.submitted_at + strict_ns, job.deadline)
             job.awaits_acceptance = True
-        job.gangs = gangs_of(spec) if job.staged else {}
-        if job.staged:
-            job.ready.rank(spec, consumers)
-        for number in job.waiting:
-            job.ready.add(number, job.shard_of(number))
-        for shard in range(len(copies)):
-            job.settle_output(shard)
-            job.stored += shards[shard].phase is Phase.DELIVERED and not consumers[shard]
-            if spec.keep_going and shards[shard].failures >= spec.failures_max:
-                job.abandon(shard)
+        job._index_rows()
         return job
+
+    def _index_rows(self) -> None:
+        """Work out which rows wait and in which order, and which outputs and results exist."""
+        spec = self.row.spec
+        shards = self.shards
+        idle = (number for number, each in enumerate(shards) if each.phase is Phase.WAITING)
+        self.waiting = dict.fromkeys(number for number in idle if not self.is_backup(number))
+        self.gangs = gangs_of(spec) if self.staged else {}
+        if self.staged:
+            self.ready.rank(spec, self.consumers)
+        for number in self.waiting:
+            self.ready.add(number, self.shard_of(number))
+        for shard in range(len(self.copies)):
+            self.settle_output(shard)
+            self.stored += shards[shard].phase is Phase.DELIVERED and not self.consumers[shard]
+            if spec.keep_going and shards[shard].failures >= spec.failures_max:
+                self.abandon(shard)
 
     @property
     def running(self) -> bool:
@@ -237,9 +236,16 @@ class ActiveJob:
     @property
     def lack_of_room(self) -> tuple[NodeId, str] | None:
         """A node for whose store a shard or a result waits, with its error code, or None."""
-        rows = zip(self.shards, self.watches, strict=True) if self.has_met_full_store else ()
-        waiting = (watch for row, watch in rows if row.phase in (Phase.WAITING, Phase.FINISHED))
-        return next((watch.full for watch in waiting if watch.full), None)
+        rows = range(len(self.shards) if self.has_met_full_store else 0)
+        return next(((full.node, full.code) for full in map(self.room_awaited, rows) if full), None)
+
+    def room_awaited(self, number: int) -> Setback | None:
+        """Return the lack of room that still holds up a row or its result, or None."""
+        full = self.watches[number].setbacks.full
+        if full and full.cause is Cause.SINK_FULL:
+            is_awaited = self.shards[number].phase is Phase.FINISHED and full.node == self.sink
+            return full if is_awaited else None
+        return full if number in self.waiting else None
 
     def view(self) -> JobView:
         """Return an immutable snapshot of the job for status queries."""
@@ -250,14 +256,6 @@ class ActiveJob:
         return JobView(self.name, self.row, self.sink, rows, unplaceable, bookings, failover_at)
 
     # --- the job as a whole ---------------------------------------------------------------------
-
-    def on_stored(self, stirred: dict[JobId, None]) -> None:
-        """Report changes of this job's timers in `stirred` from now on."""
-        self.stirred = stirred
-        self._stir()
-
-    def _stir(self) -> None:
-        self.stirred[self.name] = None
 
     def allows(self, event: JobEvent) -> bool:
         """Return whether `event` may happen in the job's current state."""
@@ -306,41 +304,6 @@ class ActiveJob:
 
     # --- the sink -------------------------------------------------------------------------------
 
-    @property
-    def sink_silent_since(self) -> Instant | None:
-        """Time since which the sink owes an answer to an announcement, or None if it owes none."""
-        first = next(iter(self.unanswered.values()), None)
-        return None if first is None else max(first, self.sink_heard_at)
-
-    def on_announced(self, number: int, trip_ns: Duration, now: Instant) -> None:
-        """Record that a row's result was announced to the sink, which is `trip_ns` away."""
-        self.unanswered.setdefault(number, now)
-        watch = self.watches[number]
-        watch.announced_at = now
-        watch.announced_by = now + trip_ns
-        watch.deliveries += 1
-
-    def on_answered(self, number: int) -> None:
-        """Record that the sink is fetching a row's result, or has stored it."""
-        self.unanswered.pop(number, None)
-        self.watches[number].deliveries = 0
-
-    def on_sink_full(self, number: int, code: str, retry_at: Instant) -> None:
-        """Record that the sink has no room for a row's result, which its holder keeps meanwhile."""
-        self.has_met_full_store = True
-        self.on_answered(number)
-        self.watches[number].on_undelivered(self.sink, code, retry_at)
-
-    def on_holder_full(self, number: int, holder: NodeId, code: str, retry_at: Instant) -> None:
-        """Record that a row's holder had no room, and keep the row from it until `retry_at`."""
-        self.has_met_full_store = True
-        self.watches[number].on_full(holder, code)
-        self.watches[number].exclude(holder, retry_at, "had no room", code)
-
-    def excuse_sink(self, now: Instant) -> None:
-        """Count the sink's silence from `now`, because it has been heard or could not be."""
-        self.sink_heard_at = now
-
     def on_sink_missed(self, replace_at: Instant) -> None:
         """Wait for the sink until `replace_at`, unless an earlier wait ends sooner."""
         self.apply(JobEvent.SINK_MISSED)
@@ -352,19 +315,15 @@ class ActiveJob:
         self.apply(JobEvent.SINK_COMMITTED)
         self.row = replace(self.row, sinks=(*self.row.sinks, sink))
         self.sink = sink
-        self.excuse_sink(now)
+        self.announcements.on_new_sink(now)
         self.place_by(now)
         for number, row in enumerate(self.shards):
             if row.phase is Phase.DELIVERED:
                 self.put(number, row.unassigned(row.replaced + 1))
                 self.watches[number] = ShardWatch()
-            self._forget_announcements(number)
+                self.claims.forget(number)
         for shard in range(len(self.copies)):
             self.settle_output(shard)
-
-    def _forget_announcements(self, number: int) -> None:
-        self.on_answered(number)
-        self.watches[number].forget_announcements()
 
     # --- placement ------------------------------------------------------------------------------
 
@@ -403,8 +362,8 @@ class ActiveJob:
     def readmit(self, now: Instant) -> None:
         """Let the waiting rows go to the nodes whose exclusion has expired."""
         watches = self.watches
-        for number in [number for number in self.waiting if watches[number].declined]:
-            watches[number].readmit(now)
+        for number in [number for number in self.waiting if watches[number].setbacks.avoided]:
+            watches[number].setbacks = watches[number].setbacks.readmitting(now)
 
     def on_sized(self, copied_bytes: int) -> None:
         """Record the total size of the blobs that each guardian copies."""
@@ -425,23 +384,6 @@ class ActiveJob:
 
     def on_batch(self, node: NodeId, size: int) -> None:
         self.batch_sizes[node] = size
-
-    def await_claim(self, number: int, until: Instant) -> None:
-        """Place no shard before `until`, because a node may still hold this row and claim it."""
-        self.watches[number].awaits_claim = True
-        self.claims_until = max(self.claims_until, until)
-        self._stir()
-
-    def await_holder(
-        self, number: int, holder: NodeId, due_at: Instant = 0, review_at: Instant | None = None
-    ) -> None:
-        """Hold a row back for the node that held it before a restart. See `AbsentHolder`."""
-        self.absent[number] = AbsentHolder(holder, due_at, min(due_at, review_at or due_at))
-        self._stir()
-
-    def stop_awaiting_holder(self, number: int) -> None:
-        self.absent.pop(number, None)
-        self._stir()
 
     # --- shards and their rows ------------------------------------------------------------------
 
@@ -523,7 +465,7 @@ class ActiveJob:
         self.overdue.pop(number, None)
         self._stir()
         if before is Phase.FINISHED:
-            self._forget_announcements(number)
+            self.announcements.forget(number)
         if row.phase in (Phase.WAITING, Phase.FINISHED):
             self.watches[number].awaiting_input = False
         self.unfinished[holder] -= before in _UNFINISHED
@@ -561,6 +503,13 @@ class ActiveJob:
         self.put(number, row.unassigned(row.replaced + is_replaced))
         self.settle_output(self.shard_of(number))
 
+    def set_back(self, number: int, setback: Setback, others: Iterable[NodeId] = ()) -> Setback:
+        """Add a setback to a row's history, and return it as `SetbackHistory.after` judges it."""
+        watch = self.watches[number]
+        watch.setbacks = watch.setbacks.after(setback, others)
+        self.has_met_full_store |= watch.setbacks.full is not None
+        return watch.setbacks.recent[0]
+
     def abandon(self, shard: int) -> list[int]:
         """Stop placing a failed shard and all that depend on it, and return their row numbers."""
         self.failed.add(shard)
@@ -573,7 +522,7 @@ class ActiveJob:
                 queue += self.consumers[shard]
         for number in numbers:
             self.waiting.pop(number, None)
-            self.watches[number].awaits_claim = False
+            self.claims.awaited.discard(number)
         return numbers
 
     def add_copy(self, shard: int) -> int:
@@ -601,24 +550,6 @@ class ActiveJob:
 
     # --- timers ---------------------------------------------------------------------------------
 
-    def expect(self, number: int, expires_at: Instant, review_at: Instant) -> None:
-        """Set the times at which a row's lease expires and is reviewed, unless it is renewed."""
-        watch = self.watches[number]
-        watch.expires_at = expires_at
-        watch.until = min(expires_at, review_at)
-        heapq.heappush(self._ends, (watch.until, number))
-        self._stir()
-
-    def expired(self, now: Instant) -> list[int]:
-        """Return the sorted numbers of the rows whose leases have expired, and clear
-        their timers.
-        """
-        rows = set()
-        self._stir()
-        while (end := self._next_end()) is not None and end <= now:
-            rows.add(heapq.heappop(self._ends)[1])
-        return sorted(rows)
-
     def rows_held(self) -> list[tuple[int, ShardRow]]:
         """Return (number, row) for every row that is offered, held or finished but undelivered."""
         return [(number, row) for number, row in enumerate(self.shards) if row.phase not in IDLE]
@@ -630,23 +561,14 @@ class ActiveJob:
             return self.place_at
         if not self.allows(JobEvent.LEASE_GRANTED):
             return None
-        times = [holder.review_at for holder in self.absent.values()]
+        times = [holder.review_at for holder in self.claims.absent.values()]
         first = min(times if self.place_at is None else [*times, self.place_at], default=None)
-        return None if first is None else max(first, self.claims_until)
+        return None if first is None else max(first, self.claims.until)
 
     def next_deadline(self) -> Instant:
-        times = (self.deadline, self._next_end(), self.search_at, self.state_until, self.backups_at)
+        lease_at = self.timers.next_deadline()
+        times = (self.deadline, lease_at, self.search_at, self.state_until, self.backups_at)
         return min(at for at in times if at is not None)
-
-    def _next_end(self) -> Instant | None:
-        """Return the earliest lease expiry, or None, after discarding outdated heap entries."""
-        ends = self._ends
-        while ends:
-            until, number = ends[0]
-            if self.watches[number].until == until and self.shards[number].phase not in IDLE:
-                return until
-            heapq.heappop(ends)
-        return None
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:

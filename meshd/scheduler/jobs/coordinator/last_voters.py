@@ -26,7 +26,11 @@ class LastVoters:
         A node that is distrusted for an earlier wrong result, but has not run this shard, is
         preferred over a node that has already run the shard.
         """
-        nodes = [n for n in self._nodes(job, number, now) if n not in job.watches[number].declined]
+        nodes = [
+            n
+            for n in self._nodes(job, number, now)
+            if n not in job.watches[number].setbacks.avoided
+        ]
         if not nodes:
             return None
         spec = job.row.spec

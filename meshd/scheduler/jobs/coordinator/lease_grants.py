@@ -15,11 +15,11 @@ import dataclasses
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
-from meshd.network.blobs.repairs import Repairs
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator.claims import FormerLease
 from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_deadline import (
@@ -32,8 +32,7 @@ from meshd.scheduler.jobs.coordinator.lease_deadline import (
     lease_length_ns,
 )
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
-from meshd.scheduler.jobs.coordinator.publishing import Publishing
-from meshd.scheduler.jobs.coordinator.setbacks import Damage
+from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, Cause, Setback
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import is_task
@@ -50,7 +49,6 @@ from meshd.scheduler.placement.request import Lot, expected_bytes
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from protocols import abilities
 from protocols.errors import InputError
-from protocols.guard import Members
 from protocols.job import (
     JOB_ENDED,
     Adopt,
@@ -64,7 +62,7 @@ from protocols.job import (
     Release,
 )
 from protocols.packet_labels import PacketLabel
-from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+from protocols.types import Duration, Instant, JobId, NodeId
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
 """Time that a new or restarted leader waits for nodes to claim the shards they still hold.
@@ -72,8 +70,6 @@ CLAIM_WINDOW_NS = LEASE_NS // 2
 It is longer than the interval at which holders renew their leases.
 """
 
-NEWER_NODE_WAIT_NS = 30 * SECOND
-"""Time for which a shard with passed files avoids the nodes that would ignore those files."""
 
 FILES_NOT_PASSED = (
     "[the files in out/ of earlier stages are discarded, because this node runs release 0.4.0 "
@@ -83,10 +79,7 @@ FILES_NOT_PASSED = (
 
 
 class LeaseGrants:
-    """Decides which node holds each shard, for all jobs that this node coordinates.
-
-    Its subclass `leases.Leases` handles the outcomes of the runs.
-    """
+    """Decides which node holds each shard, for all jobs that this node coordinates."""
 
     def __init__(
         self,
@@ -94,11 +87,11 @@ class LeaseGrants:
         router: Router,
         loads: LoadTable,
         store: JobStore,
-        replicator: JobReplicator | None,
-        rule: OwnPlacement | None = None,
-        repairs: Repairs | None = None,
+        replicator: JobReplicator,
+        rule: OwnPlacement | None,
+        checkpoints: Checkpoints,
+        held_inputs: HeldInputs,
     ) -> None:
-        self.damage = Damage(me, repairs)
         self._rule = rule
         self._me = me
         self._router = router
@@ -107,10 +100,10 @@ class LeaseGrants:
         self._replicator = replicator
         self._constraints = PlacementConstraints(router)
         self._deadlines = LeaseDeadlines(me, router, loads)
-        self.checkpoints = Checkpoints(me, store, replicator, router.pace)
-        self._messenger = JobMessenger(me, PacketLabel.LEASES, router.pace)
-        self._held_inputs = HeldInputs(router)
-        self._publishing = Publishing(me, router.pace)
+        self._checkpoints = checkpoints
+        self.messenger = JobMessenger(me, PacketLabel.LEASES, router.pace)
+        self._held_inputs = held_inputs
+        self._leaders = replicator.possible_leaders
         self._redirected: tuple[Instant, NodeId, JobId] | None = None
         """The (time, node, job) of the last `NotLeader` redirect, used to suppress duplicates."""
 
@@ -140,14 +133,16 @@ class LeaseGrants:
         if self._waits_for_newer_node(job, shard, node, now):
             job.place_by(now)
             return []
-        discarded = self.checkpoints.before_offer(job, shard)
+        discarded = self._checkpoints.before_offer(job, shard)
         lease_ns = self._usual_lease_ns(job, shard, lot)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
+        if job.claims.awaited:
+            job.claims.awaited.discard(shard)
         is_ahead = bool(self._loads.gaps.arrival(node, now))
         job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
         self._deadlines.on_offer(node, now)
-        self._extend(job, shard, now)
+        self.extend(job, shard, now)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
         lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
         offer = self._offer(job, shard, node, lot, lease_ns, now)
@@ -185,13 +180,12 @@ class LeaseGrants:
             return False
         watch = job.watches[shard]
         # The newer nodes may never pass over the job's region, so they get only one chance.
-        had_chance = node in watch.reasons and bool(regions_of(job.row.spec.placement))
+        had_chance = node in watch.setbacks.outcomes and bool(regions_of(job.row.spec.placement))
         if had_chance or node in watch.declined or not self._has_newer_node(job, shard, now):
             job.log.add(now, shard, node, FILES_NOT_PASSED)
             return False
-        for other in self._router.directory.members:
-            if not self._receives_files(other):
-                watch.exclude(other, now + NEWER_NODE_WAIT_NS, "passed over", "earlier-release")
+        older = [each for each in self._router.directory.members if not self._receives_files(each)]
+        job.set_back(shard, Setback(Cause.PASSED_OVER, node, "earlier-release", now), older)
         return True
 
     def _receives_files(self, node: NodeId) -> bool:
@@ -221,9 +215,9 @@ class LeaseGrants:
         watch = job.watches[shard]
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
         watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
-        job.stop_awaiting_holder(shard)
+        job.claims.stop_holding_back(shard)
         job.lease(shard, node)
-        self._extend(job, shard, now)
+        self.extend(job, shard, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
         return self._send_lease(job, adopt, now)
@@ -246,10 +240,10 @@ class LeaseGrants:
         supports = self._router.directory.supports
         return all(supports(node, abilities.LONG_LEASES) for node in self._leaders(job.name))
 
-    def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
+    def extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
         """Give a shard's holder a whole lease from now on."""
         holder = job.shards[shard].holder
-        job.watches[shard].on_renewed(self._deadlines.presence_of(holder) if holder else 0)
+        job.watches[shard].on_renewed(self._deadlines.presence_of(holder) if holder else 0, now)
         self._set_timer(job, shard, now)
 
     def _set_timer(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
@@ -269,7 +263,8 @@ class LeaseGrants:
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
-        job.expect(shard, min(due_at, at_most or due_at), self._deadlines.review_at(due_at, now))
+        review_at = self._deadlines.review_at(due_at, now)
+        job.timers.set(shard, min(due_at, at_most or due_at), review_at)
 
     def _send_lease(
         self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
@@ -277,7 +272,7 @@ class LeaseGrants:
         """Persist a shard's new epoch, then send the offer or adoption to its holder."""
         holder = job.shards[lease.shard].holder
         assert holder is not None
-        sent = self._messenger.send(holder, lease, now, haul_bytes or None)
+        sent = self.messenger.send(holder, lease, now, haul_bytes or None)
         if backlog_ns := self._deadlines.backlog_ns(holder, now):
             sent = dataclasses.replace(sent, lifetime_ns=sent.lifetime_ns + backlog_ns)
         job.on_sent(sent.packet, lease.shard)
@@ -291,7 +286,7 @@ class LeaseGrants:
         for shard in job.waiting:
             if job.shards[shard].epoch:
                 window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-                job.await_claim(shard, now + self._router.pace.stretch(window_ns))
+                job.claims.expect(shard, now + self._router.pace.stretch(window_ns))
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
@@ -300,7 +295,8 @@ class LeaseGrants:
         That time is predicted again as for a lease, because a link that is down may come back.
         """
         deadlines = self._deadlines
-        for shard, (node, due_at, review_at) in list(job.absent.items()):
+        for shard, absent in list(job.claims.absent.items()):
+            node, due_at, review_at, _ = absent
             is_slow = deadlines.thin_allowance_ns(node, now) > CLAIM_WINDOW_NS
             is_new = not due_at and (is_slow or self._loads.gaps.arrival(node, now))
             if is_new or review_at <= now < due_at:
@@ -308,13 +304,13 @@ class LeaseGrants:
                 due_at = min(expected_at, due_at or expected_at)
                 review_at = deadlines.review_at(due_at, now)
             if due_at > now and shard in job.waiting:
-                job.await_holder(shard, node, due_at, review_at)
+                job.claims.hold_back(shard, absent._replace(due_at=due_at, review_at=review_at))
             else:
-                job.stop_awaiting_holder(shard)
+                job.claims.stop_holding_back(shard)
 
     # --- messages from holders ------------------------------------------------------------------
 
-    def _on_declined(
+    def on_declined(
         self, job: ActiveJob, node: NodeId, decline: Decline, now: Instant
     ) -> list[Effect]:
         phase = job.shards[decline.shard].phase
@@ -323,8 +319,8 @@ class LeaseGrants:
         booking = job.watches[decline.shard].booking
         for cid in booking.brought if booking and phase is Phase.OFFERED else ():
             self._router.blob_holders.discard(cid, node)
-        outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
-        job.watches[decline.shard].exclude(node, decline.until, outcome, decline.code)
+        cause = Cause.RETURNED if phase is Phase.HELD else Cause.DECLINED
+        job.set_back(decline.shard, Setback(cause, node, decline.code, decline.until))
         return self.reclaim(job, decline.shard, decline.code, now)
 
     def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:
@@ -332,7 +328,7 @@ class LeaseGrants:
         if job.shards[shard].phase is not Phase.OFFERED:
             return []
         job.put(shard, job.shards[shard].to(Phase.HELD))
-        self._extend(job, shard, now)
+        self.extend(job, shard, now)
         held = ReportJob(job.name, "held", shard, node)
         return [held, *self.start_gang(job, job.gangs.get(shard, ()), now)]
 
@@ -341,7 +337,7 @@ class LeaseGrants:
         shard = lease.shard
         if job.shards[shard].phase is not Phase.HELD:
             return []
-        self._extend(job, shard, now)
+        self.extend(job, shard, now)
         is_lost = lease.unfed and not job.watches[shard].awaiting_input
         return [self._feed(job, shard, now)] if is_lost and stages.may_begin(job, shard) else []
 
@@ -350,20 +346,21 @@ class LeaseGrants:
     ) -> list[Effect]:
         """Reclaim a shard whose offer was undeliverable, or retry a lost result announcement."""
         row = job.shards[shard]
-        watch = job.watches[shard]
         if row.phase is Phase.OFFERED and row.holder == lost.destination:
             if lost.code == "payload-too-large":
                 job.fail("shard-too-large")
                 return []
             if lost.code == "expired" and self.may_return(job, shard, now):
+                self._on_unreached(job, shard, Cause.HOLDER_SILENT, lost.code, now)
                 return self._give_up_on_holder(job, shard, lost.code, now)
             if lost.node != self._me:  # A local send failure says nothing about the destination.
                 self._loads.suspend(lost.destination, now)
-            if not watch.awaits_claim:  # After a lost `Adopt`, the node claims the shard again.
-                watch.avoid([lost.destination], now)
+            # After a lost `Adopt`, the node claims the shard again.
+            cause = Cause.HOLDER_SILENT if shard in job.claims.awaited else Cause.OFFER_LOST
+            self._on_unreached(job, shard, cause, lost.code, now)
             return self.reclaim(job, shard, lost.code, now)
         if row.phase is Phase.FINISHED and job.sink == lost.destination:
-            watch.on_announcement_lost()
+            job.announcements.on_lost(shard)
         return []
 
     def refuse(
@@ -376,13 +373,13 @@ class LeaseGrants:
         the sender is redirected to the job's guardians with `NotLeader`. Otherwise it gets a
         `Release` with `code`, which tells it to stop.
         """
-        if job is None and self._replicator and self._replicator.knows_ended(claim.job):
+        if job is None and self._replicator.knows_ended(claim.job):
             code = JOB_ENDED
         elif job is None and (leaders := self._leaders(claim.job)):
             if self._redirected == (now, node, claim.job):
                 return []  # One redirect covers all of the node's leases for this job.
             self._redirected = (now, node, claim.job)
-            return [self._messenger.send(node, NotLeader(claim.job, leaders), now)]
+            return [self.messenger.send(node, NotLeader(claim.job, leaders), now)]
         elif job is not None and code in ("stale-epoch", "not-the-holder"):
             row = job.shards[claim.shard]
             shard = claim.shard
@@ -392,13 +389,13 @@ class LeaseGrants:
                 return []  # The node sent this before it learned of the new epoch.
             if (answer := self._on_return(job, node, claim, now)) is not None:
                 return answer
-            is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
+            is_orphan = row.phase is Phase.WAITING and shard in job.claims.awaited
             if is_orphan and node not in stages.refused(job, shard):
                 work = job.row.spec.work(job.spec_of(shard))
                 is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
                 may_adopt = job.allows(JobEvent.LEASE_GRANTED) and not is_excluded
                 return self.adopt(job, claim, node, now) if may_adopt else []
-        return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
+        return self.messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
 
     def _on_return(
         self, job: ActiveJob, node: NodeId, claim: HolderMessage, now: Instant
@@ -411,7 +408,7 @@ class LeaseGrants:
         shard = claim.shard
         row = job.shards[shard]
         watch = job.watches[shard]
-        former = watch.former.get(node)
+        former = job.claims.former.get(shard, {}).get(node)
         if former is None or claim.epoch < former.epoch or row.holder == node:
             return None
         is_needed = row.phase in (Phase.OFFERED, Phase.HELD) or shard in job.waiting
@@ -433,9 +430,6 @@ class LeaseGrants:
         watch.on_inputs(former.inputs)
         return [*overtaken, *adopted]
 
-    def _leaders(self, job: JobId) -> Members:
-        return self._replicator.possible_leaders(job) if self._replicator else ()
-
     # --- a holder loses its shard ---------------------------------------------------------------
 
     def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
@@ -444,8 +438,8 @@ class LeaseGrants:
         holder = job.shards[shard].holder
         assert holder is not None
         deadlines = self._deadlines
-        if watch.expires_at > now:
-            self._set_timer(job, shard, now, at_most=watch.expires_at)
+        if job.timers.expires_at[shard] > now:
+            self._set_timer(job, shard, now, at_most=job.timers.expires_at[shard])
         elif deadlines.has_just_returned(holder, now) or deadlines.has_just_stalled(now):
             self._set_timer(job, shard, now)  # No renewal could be heard yet.
         elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
@@ -466,9 +460,20 @@ class LeaseGrants:
         holder = job.shards[shard].holder
         if holder is not None:
             self._loads.suspend(holder, now)
+            self._on_unreached(job, shard, Cause.HOLDER_SILENT, "lease-expired", now)
         if is_trusted and self.may_return(job, shard, now):
             return self._give_up_on_holder(job, shard, "lease-expired", now)
         return self.reclaim(job, shard, "lease-expired", now)
+
+    def _on_unreached(
+        self, job: ActiveJob, shard: int, cause: Cause, code: str, now: Instant
+    ) -> None:
+        """Record a setback, and blame an outage of the holder if one came since it last renewed."""
+        holder = job.shards[shard].holder
+        assert holder is not None
+        stops_at = self._router.outages.work_ends_at(holder, job.watches[shard].renewed_at or now)
+        is_planned = stops_at is not None and stops_at <= now
+        job.set_back(shard, Setback(cause, holder, OUTAGE if is_planned else code, now))
 
     def may_return(self, job: ActiveJob, shard: int, now: Instant) -> bool:
         """Return whether a shard's holder may be working behind a gap, on inputs that are known."""
@@ -485,15 +490,19 @@ class LeaseGrants:
         row = job.shards[shard]
         assert row.holder is not None
         self._loads.on_ended(row.holder, (job.name, shard))
-        job.watches[shard].on_lost_behind_gap(row.holder, row.epoch)
-        return [*self._tell_rule(job, shard, code, now), self._requeue(job, shard, code, now)]
+        lease = FormerLease(row.epoch, job.watches[shard].inputs)
+        job.claims.on_lost_behind_gap(shard, row.holder, lease)
+        return [*self.tell_rule(job, shard, code, now), self._requeue(job, shard, code, now)]
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
         row = job.shards[shard]
         effects = self.release(job, shard, code, now)
-        if row.phase is Phase.FINISHED and row.holder is not None:  # Its result was unusable.
-            job.watches[shard].avoid([row.holder], now)
+        if row.phase is Phase.FINISHED and row.holder is not None:
+            if code in stages.INPUT_ERRORS:
+                self._on_unreached(job, shard, Cause.RESULT_UNUSED, code, now)
+            else:
+                job.set_back(shard, Setback(Cause.RESULT_UNUSED, row.holder, code, now))
         return [*effects, self._requeue(job, shard, code, now)]
 
     def _requeue(self, job: ActiveJob, shard: int, code: str, now: Instant) -> ReportJob:
@@ -506,15 +515,14 @@ class LeaseGrants:
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
         row = job.shards[shard]
-        self._publishing.forget(job, shard)
         if row.holder is None or job.split is not None:  # A child job is ended as a whole.
             return []
         self._loads.on_ended(row.holder, (job.name, shard))
-        job.watches[shard].on_released(row.holder)
-        sent = self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
-        return [sent, *self._tell_rule(job, shard, code, now)]
+        job.claims.on_released(shard, row.holder)
+        sent = self.messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
+        return [sent, *self.tell_rule(job, shard, code, now)]
 
-    def _tell_rule(
+    def tell_rule(
         self, job: ActiveJob, shard: int, code: str, now: Instant, run_ns: Duration = 0
     ) -> list[Effect]:
         """Report how a shard fared to a user's placement rule, and fail the job if that fails."""
@@ -588,4 +596,4 @@ class LeaseGrants:
             inputs = offers.consumed_inputs(job, shard)
             passed = offers.passed_files(job, shard)
             ready = InputsReady(job.name, shard, row.epoch, inputs, passed=passed)
-        return self._messenger.send(row.holder, ready, now)
+        return self.messenger.send(row.holder, ready, now)

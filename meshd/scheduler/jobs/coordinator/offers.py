@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from meshd.core import BlobPushed, Effect
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.messenger import PUSHED_MAX
@@ -24,9 +25,6 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 
 SOURCED_PASSED_MAX = INPUTS_MAX // 2
 """Number of passed archives above which an offer names no further sources, to fit in a packet."""
-
-PASSING_FAILURES_MAX = 3
-"""Number of failures to bring a shard the files of earlier stages, after which it runs without."""
 
 
 def offer_of(
@@ -159,7 +157,7 @@ def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
     made = [(shard, row) for shard in own.takes if (row := job.result_of(shard)) is not None]
     unconfirmed = (shard for shard, row in made if job.is_verified and row.out_files is None)
     is_partial = any(spec.work(spec.shards[shard]).kind != "onnx" for shard in unconfirmed)
-    if is_partial or job.watches[number].passing_failures >= PASSING_FAILURES_MAX:
+    if is_partial or Cause.FILES_DISCARDED in job.watches[number].setbacks.counts:
         return None
     passed = {
         shard: PassedFiles(position, shard, row.out_files[0])

@@ -36,7 +36,7 @@ def request_for(
         own={i: job.spec_of(i) for i in shards},
         gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
         waiting=len(job.waiting) + behind,
-        full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
+        full_nodes=frozenset(n for i in shards for n in job.watches[i].setbacks.full_nodes),
         deadline=job.deadline,
         is_in_contact=is_in_contact,
         is_owed=is_owed,
@@ -78,8 +78,4 @@ def may_move(job: ActiveJob, number: int, thief: NodeId, now: Instant) -> bool:
         return False
     if any(job.shards[copy].holder == thief for copy in job.copies[job.shard_of(number)]):
         return False
-    watch = job.watches[number]
-    if thief not in watch.declined:
-        return True
-    outcome = watch.reasons.get(thief, "").partition(":")[0]
-    return outcome in ("declined", "accepted, then returned") and watch.declined[thief] <= now
+    return job.watches[number].setbacks.allows_move(thief, now)

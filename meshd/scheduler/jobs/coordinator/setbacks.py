@@ -1,17 +1,26 @@
-"""Failed runs that are no fault of the program: a full store, or a damaged blob.
-
-Neither costs one of the shard's retries. A lack of room is waited out until the job's deadline.
-Damage is excused only a few times, because a disk may damage every copy.
-"""
+"""Finds the cause of a failed run or delivery, and does what `setback_table` prescribes for it."""
 
 from __future__ import annotations
 
-from meshd.base.waits import Backoff
+from msgspec.structs import replace
+
+from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.repairs import Repairs
+from meshd.routing.directory import Directory
+from meshd.scheduler.jobs.coordinator import offers
+from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE, HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
+from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause, Charge, Setback
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
-from protocols.types import MINUTE, SECOND, Cid, NodeId
+from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.replicated_rows import failed_rows
+from meshd.scheduler.jobs.states import IDLE
+from protocols import abilities
+from protocols.types import Cid, Instant, NodeId
 
 STORE_FAILED = "store-failed"
 """The code of a write that has failed for a reason other than room, which may or may not pass."""
@@ -19,14 +28,195 @@ STORE_FAILED = "store-failed"
 FULL = ("store-full", "disk-full", "sink-full", STORE_FAILED)
 """The error codes for which a shard, or the delivery of its result, waits."""
 
-FULL_BACKOFF = Backoff(2 * SECOND, 2 * MINUTE)
-"""Delay before a node that had no room gets the same shard or result again."""
 
-STORE_FAILURES_MAX = 8
-"""Number of a shard's runs that may end with "store-failed" before each counts as a failure."""
+NOT_STORED = (*FULL, "blob-too-large")
+"""The error codes which mean that a node could not store one of a shard's blobs."""
 
-DAMAGES_MAX = 3
-"""Number of a shard's runs that may meet a damaged blob before each counts as a failure."""
+
+class Setbacks:
+    """Keeps the retry budgets of shards: it runs a shard again, gives it up, or fails its job."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        store: JobStore,
+        replicator: JobReplicator,
+        grants: LeaseGrants,
+        checkpoints: Checkpoints,
+        held_inputs: HeldInputs,
+        damage: Damage,
+    ) -> None:
+        self._directory = directory
+        self._store = store
+        self._replicator = replicator
+        self._grants = grants
+        self._checkpoints = checkpoints
+        self._held_inputs = held_inputs
+        self._damage = damage
+
+    def on_failed(
+        self, job: ActiveJob, number: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        """Handle a run that has failed, or whose files could not be published."""
+        if job.is_backup(number):  # Only the failures of the shard's own row count.
+            return self._grants.reclaim(job, number, code, now)
+        holder = job.shards[number].holder
+        assert holder is not None
+        job.watches[number].avoid(self._legacy_nodes_to_avoid(holder), now)
+        if damaged := self._damage.cause_of(job, number, code, message):
+            is_fatal = self._damage.is_fatal(job, number, damaged, code)
+            cause = Cause.BEYOND_REPAIR if is_fatal else Cause.DAMAGE
+        else:
+            cause = self._cause_of(job, number, code, message)
+        return self._apply(job, number, Setback(cause, holder, code, now, damaged), message, now)
+
+    def on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
+        """Wait for a sink that has no room for a result, or else run the shard again."""
+        holder = job.shards[number].holder
+        if code in FULL:
+            is_first = job.watches[number].setbacks.full is None
+            setback = job.set_back(number, Setback(Cause.SINK_FULL, job.sink, code, now))
+            job.announcements.put_off(number, setback.until)
+            return [ReportJob(job.name, "delayed", number, job.sink, code)] if is_first else []
+        if code == "blob-too-large" and job.split is None and holder is not None:
+            sink = self._directory.name_of(job.sink)
+            message = f"its result is larger than the store of {sink}; raise --blobs-max-mb there"
+            setback = Setback(Cause.RESULT_TOO_LARGE, holder, code, now)
+            return self._apply(job, number, setback, message, now)
+        return self._grants.reclaim(job, number, code, now)
+
+    def _cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cause:
+        """Return the cause of a failed run that has met no damaged blob."""
+        if code in FULL:
+            return Cause.STORE_FAILED if code == STORE_FAILED else Cause.HOLDER_FULL
+        if self._is_caused_by_passed_files(job, number, code, message):
+            return Cause.FILES_UNFETCHED
+        if code in INPUT_ERRORS and job.spec_of(number).takes:
+            return Cause.OUTPUT_UNFETCHED
+        if code in INPUT_ERRORS and self._held_inputs.on_unfetched(job, number, code, message):
+            return Cause.COPY_MISSING if code == "blob-missing" else Cause.INPUT_LOST
+        return Cause.RUN_FAILED
+
+    def _apply(
+        self, job: ActiveJob, number: int, setback: Setback, message: str, now: Instant
+    ) -> list[Effect]:
+        """Record a setback, charge the row for it, and run the row again if it has a retry left."""
+        setback = job.set_back(number, setback)
+        charge = SETBACKS[setback.cause].charge
+        code, message = self._describe(job, number, setback, message)
+        effects = self._prepare_rerun(job, number, setback, now)
+        if charge is not Charge.NOTHING:
+            job.put(number, job.shards[number].failed(code, message))
+            is_spent = job.shards[number].failures >= job.row.spec.failures_max
+            if is_spent or charge is Charge.ALL_RETRIES:
+                return [*effects, *self._stop(job, number, now)]
+        return [*effects, *self._grants.reclaim(job, number, code, now)]
+
+    def _prepare_rerun(
+        self, job: ActiveJob, number: int, setback: Setback, now: Instant
+    ) -> list[Effect]:
+        """Discard the checkpoint, files or earlier outputs that may make the next run fail too."""
+        row = job.shards[number]
+        cause, node, code, _, damaged = setback
+        is_stuck = SETBACKS[cause].doubts_checkpoint and row.saved_ns == row.resumed_ns
+        is_lost = damaged and damaged == row.saved and self._damage.is_beyond_repair(damaged)
+        effects = self._checkpoints.drop(job, number) if is_stuck or is_lost else []
+        if cause is Cause.FILES_DISCARDED:
+            text = f"[the files in out/ of earlier stages are discarded, because of {code}]\n"
+            job.log.add(now, number, node, text)
+        for shard in job.spec_of(number).takes if cause is Cause.OUTPUT_LOST else ():
+            if (producer := job.producer_of(shard)) is not None:
+                effects += self._grants.reclaim(job, producer, code, now)
+        return effects
+
+    def _describe(
+        self, job: ActiveJob, number: int, setback: Setback, message: str
+    ) -> tuple[str, str]:
+        """Return the code and the message that a user gets, given the message of the node."""
+        if setback.cause is Cause.INPUT_LOST:
+            return HOLDER_GONE, self._held_inputs.describe_loss(job, number)
+        if setback.damaged is None:
+            return setback.code, message
+        what = name_of_blob(job, number, setback.damaged)
+        if setback.cause is Cause.BEYOND_REPAIR:
+            node = self._directory.name_of(job.spec_of(number).held_by or self._directory.me)
+            message = f"{what} is damaged on {node}, and no other node has a copy; supply it again"
+        else:
+            node = self._directory.name_of(setback.node)
+            message = f"{what} was damaged again and again, last on {node}; check that node's disk"
+        return DAMAGED, message
+
+    def _stop(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Give up a row that has failed for the last time, or else fail its job."""
+        row = job.shards[number]
+        if job.row.spec.keep_going:
+            return self.give_up(job, job.shard_of(number), row.code, row.message, now)
+        job.fail(row.code)
+        return [self._store.keep_shard(job, number)]
+
+    def review_inputs(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Fail the first waiting shards if their published inputs are lost with their holders."""
+        effects: list[Effect] = []
+        while not job.failure_code and (number := next(iter(job.waiting), None)) is not None:
+            if not self._held_inputs.is_lost(job, number) or not _is_needed(job, number):
+                break
+            if self._held_inputs.hold_back(job, number, now):
+                break
+            message = self._held_inputs.describe_loss(job, number)
+            if job.row.spec.keep_going:
+                effects += self.give_up(job, job.shard_of(number), HOLDER_GONE, message, now)
+            else:
+                job.put(number, job.shards[number].failed(HOLDER_GONE, message))
+                job.fail(HOLDER_GONE)
+                effects.append(self._store.keep_shard(job, number))
+        return effects
+
+    def give_up(
+        self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        """Stop running a shard and all that depend on it, while the rest of the job goes on.
+
+        The shard's own row records the failure, even if a verification copy failed.
+        """
+        holder = job.shards[shard].holder
+        effects: list[Effect] = []
+        for number in job.abandon(shard):
+            if job.shards[number].phase not in IDLE:
+                effects += self._grants.release(job, number, code, now)
+                job.requeue(number)
+                effects += [self._store.keep_shard(job, number)] if number != shard else []
+        failures = job.row.spec.failures_max
+        job.put(shard, replace(job.shards[shard], failures=failures, code=code, message=message))
+        effects.append(self._store.keep_shard(job, shard))
+        if self._replicator.is_replicated(job.name):
+            effects += self._replicator.propose(job.name, failed_rows(job, [shard]), now)
+        effects.append(ReportJob(job.name, "given-up", shard, holder, code))
+        return [*effects, *self._grants.start_gang(job, job.gangs.get(shard, ()), now)]
+
+    def _legacy_nodes_to_avoid(self, holder: NodeId) -> list[NodeId]:
+        """Return all nodes on release 0.1.0, if `holder` is one and newer nodes exist.
+
+        A shard that failed on that release may need newer worker features, so its retry should go
+        to a newer node first.
+        """
+        if self._directory.supports(holder, abilities.NEWER_PROGRAMS):
+            return []
+        old = self._directory.lacking(abilities.NEWER_PROGRAMS)
+        return old if len(old) < len(self._directory.members) else []
+
+    def _is_caused_by_passed_files(
+        self, job: ActiveJob, number: int, code: str, message: str
+    ) -> bool:
+        """Return whether a run has failed because the files of an earlier stage did not arrive.
+
+        Files whose holder is suspected do not count, because they will be made again. Neither does
+        a lack of room, because a result must not depend on how full a disk is.
+        """
+        passed = offers.passed_files(job, number) or ()
+        rows = (job.result_of(each.shard) for each in passed if message == f"blob {each.archive}")
+        suspects = self._directory.suspects
+        is_unfetched = any(row and row.holder not in suspects for row in rows)
+        return is_unfetched and code not in NOT_STORED
 
 
 class Damage:
@@ -53,7 +243,7 @@ class Damage:
         producers = map(job.result_of, job.spec_of(number).takes)
         if code != DAMAGED and any(row and row.output == cid for row in producers):
             return None
-        is_known = cid == job.watches[number].damaged or self.was_damaged(cid)
+        is_known = cid == job.watches[number].setbacks.damaged or self.was_damaged(cid)
         return cid if code == DAMAGED or (code in INPUT_ERRORS and is_known) else None
 
     def is_fatal(self, job: ActiveJob, number: int, cid: Cid, code: str) -> bool:
@@ -61,7 +251,7 @@ class Damage:
         shard = job.spec_of(number)
         if shard.held_by in (None, self._me) or cid != shard.input:
             return self.is_beyond_repair(cid) and (cid == shard.input or cid in job.blobs)
-        return code == "blob-missing" and cid == job.watches[number].damaged
+        return code == "blob-missing" and cid == job.watches[number].setbacks.damaged
 
 
 def name_of_blob(job: ActiveJob, number: int, cid: Cid) -> str:
@@ -78,3 +268,11 @@ def name_of_blob(job: ActiveJob, number: int, cid: Cid) -> str:
         return f"the job's model or program ({cid})"
     paths = (file.path for file in work.files if file.cid == cid)
     return f"the file {next(paths, cid)}"
+
+
+def _is_needed(job: ActiveJob, number: int) -> bool:
+    """Return whether a job cannot complete unless a waiting row runs."""
+    shard = job.shard_of(number)
+    consumers = job.consumers[shard]
+    is_awaited = not consumers or any(consumer in job.waiting for consumer in consumers)
+    return is_awaited and shard not in job.outputs and not job.is_backup(number)

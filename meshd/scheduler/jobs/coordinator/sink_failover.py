@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
@@ -35,15 +35,15 @@ class SinkFailover:
         me: NodeId,
         router: Router,
         store: JobStore,
-        leases: Leases,
-        replicator: JobReplicator | None,
+        deliveries: Deliveries,
+        replicator: JobReplicator,
         is_revoked: Callable[[NodeId], bool],
     ) -> None:
         self._is_revoked = is_revoked
         self._me = me
         self._router = router
         self._store = store
-        self._leases = leases
+        self._deliveries = deliveries
         self._replicator = replicator
 
     def review(self, job: ActiveJob, now: Instant, *, is_declared_gone: bool = False) -> None:
@@ -60,7 +60,7 @@ class SinkFailover:
 
     def on_heard(self, job: ActiveJob, now: Instant) -> None:
         """Record a message from a job's sink."""
-        job.excuse_sink(now)
+        job.announcements.excuse_sink(now)
         if job.state is JobState.AWAITING_SINK:
             self.review(job, now)
 
@@ -85,9 +85,9 @@ class SinkFailover:
             return None
         is_avoided = self._router.outages.is_avoided(job.sink, now, by_laser=False)
         if is_avoided or not self._is_unwatched(job.sink, now):
-            job.excuse_sink(now)
+            job.announcements.excuse_sink(now)
             return None
-        return job.sink_silent_since
+        return job.announcements.silent_since
 
     def _is_unwatched(self, sink: NodeId, now: Instant) -> bool:
         """Return whether only its silence can show that a sink is lost.
@@ -116,7 +116,7 @@ class SinkFailover:
     def _replace(self, job: ActiveJob, sink: NodeId, now: Instant) -> list[Effect]:
         """Make `sink` the job's next sink, through Raft if the job is replicated."""
         job.apply(JobEvent.SINK_PROPOSED)
-        if self._replicator and self._replicator.is_replicated(job.name):
+        if self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, sink), now)
         return self.switch_sink(job, sink, now)
 
@@ -132,7 +132,7 @@ class SinkFailover:
         effects.append(ReportJob(job.name, "redirected", node=sink))
         for shard, row in job.rows_held():
             if row.phase is Phase.FINISHED:
-                effects += self._leases.announce_result(job, shard, now)
+                effects += self._deliveries.announce_result(job, shard, now)
         return effects
 
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
@@ -152,5 +152,5 @@ class SinkFailover:
 
 def _is_overdue(job: ActiveJob, now: Instant) -> bool:
     """Return whether a sink has been silent for long enough to be worth a look at the geometry."""
-    since = job.sink_silent_since
+    since = job.announcements.silent_since
     return since is not None and now - since >= ANSWER_NS

@@ -89,7 +89,7 @@ class Splitter:
         router: Router,
         store: JobStore,
         leases: Leases,
-        replicator: JobReplicator | None,
+        replicator: JobReplicator,
         zones: ZoneDirectory,
         scout: Scout,
         rng: Random,
@@ -253,7 +253,7 @@ class Splitter:
         effects: list[Effect] = []
         for shard in list(child.arriving):
             if _holds(job, child, shard):
-                effects += self._leases.announce_result(job, shard, now)
+                effects += self._leases.deliveries.announce_result(job, shard, now)
             else:
                 del child.arriving[shard]
         child.room = 0
@@ -307,7 +307,7 @@ class Splitter:
         if outcome.output is None:
             code = outcome.code or "failed"
             if job.row.spec.keep_going:
-                return self._leases.give_up(job, shard, code, outcome.message, now)
+                return self._leases.setbacks.give_up(job, shard, code, outcome.message, now)
             failures = job.row.spec.failures_max
             job.put(shard, replace(row, failures=failures, code=code, message=outcome.message))
             job.fail(code)
@@ -319,7 +319,7 @@ class Splitter:
         job.settle_output(shard)
         job.on_placeable()
         child.arriving[shard] = outcome.node
-        return self._leases.announce_result(job, shard, now)
+        return self._leases.deliveries.announce_result(job, shard, now)
 
     def on_stored(self, job: ActiveJob, stored: ResultStored, now: Instant) -> None:
         """Keep a result that the sink has stored for the next commit."""
@@ -330,7 +330,7 @@ class Splitter:
                 row = job.shards[shard]
                 row = replace(row, holder=child.arriving.pop(shard) or row.holder)
                 job.put(shard, row)
-                job.on_answered(shard)
+                job.announcements.on_answered(shard)
                 job.split.stored[shard] = row.delivered(stored)
                 del child.epochs[shard]
                 if child.code and not child.arriving:
@@ -340,9 +340,9 @@ class Splitter:
         stored = split.stored
         split.stored = {}
         split.commit_at = now + self._pace.stretch(COMMIT_NS)
-        if self._replicator and self._replicator.is_replicated(job.name):
+        if self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, result_rows(job, stored), now)
-        deliver = self._leases.deliver
+        deliver = self._leases.deliveries.deliver
         return [effect for each in stored.items() for effect in deliver(job, *each, now)]
 
 

@@ -69,7 +69,7 @@ def refused(job: ActiveJob, number: int) -> tuple[NodeId, ...]:
     """Return the nodes that must not get a row: they declined it, or hold a copy of its shard."""
     others = (job.shards[i] for i in job.copies[job.shard_of(number)] if i != number)
     same = (row.holder for row in others if row.holder is not None)
-    return tuple(dict.fromkeys((*job.watches[number].declined, *same)))
+    return tuple(dict.fromkeys((*job.watches[number].setbacks.avoided, *same)))
 
 
 def may_start(job: ActiveJob, number: int) -> bool:
@@ -101,7 +101,7 @@ def has_inputs(job: ActiveJob, shard: int) -> bool:
 
 def _is_open(job: ActiveJob, number: int) -> bool:
     """Return whether a row is neither being placed nor awaited, and has no accepted output."""
-    is_taken = number in job.being_placed or number in job.absent
+    is_taken = number in job.being_placed or number in job.claims.absent
     return not is_taken and job.shard_of(number) not in job.outputs
 
 

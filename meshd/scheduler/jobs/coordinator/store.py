@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
+from functools import partial
 
 import msgspec
 
 from meshd.base.timers import Timers
 from meshd.core import Effect, Persist
 from meshd.routing.steady_clock import SteadyClock
+from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.identity import IdentityIndex
@@ -65,10 +67,12 @@ class JobStore:
     ) -> ActiveJob:
         """Register a job and return it. Without `shards`, all of its shards start out waiting."""
         fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
-        job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards, strict_ns)
+        stir = partial(self._stirred.__setitem__, name, None)
+        job = ActiveJob.of(
+            name, row, self._me, fresh if shards is None else shards, strict_ns, stir
+        )
         self.jobs[name] = job
         self.identities.add(name)
-        job.on_stored(self._stirred)
         job.on_clock_jump(self.steady.ahead_ns - (row.ahead_ns or 0))
         if job.running:
             self.running[name] = job
@@ -122,7 +126,7 @@ class JobStore:
             job = self.add(name, row, shards)
             for number in job.waiting:
                 if holder := stored[number].holder:
-                    job.await_holder(number, holder)
+                    job.claims.hold_back(number, AbsentHolder(holder))
         for job in sorted(self.jobs.values(), key=lambda job: (job.row.ended_at, job.name)):
             if job.has_ended:
                 self._ended_like(job)[job.name] = None
