@@ -180,7 +180,6 @@ def copies_together(original):
 @mutant("a shard's checkpoints are never released", Checkpoints, "drop")
 def checkpoints_for_ever(original):
     def drop(self, job, shard):
-        original(self, job, shard)
-        return []
+        job.put(shard, replace(job.shards[shard], saved=None, saved_ns=0, saved_inputs=None))
 
     return drop

@@ -7,10 +7,10 @@ import pytest
 
 from meshd.core import (
     BlobFailed,
-    BlobUnwanted,
     BlobWanted,
     JobSubmitted,
     Note,
+    OwnerKind,
     PayloadLost,
     PayloadOffered,
     Persist,
@@ -305,12 +305,10 @@ def test_blobs_of_a_job_are_stored_while_it_runs() -> None:
     harness = CoordinatorHarness()
     effects = harness.submit(model=OUT, shards=(ShardSpec(input=OTHER),))
     wanted = [e for e in effects if isinstance(e, BlobWanted)]
-    assert wanted == [BlobWanted(cid, A, 600 * SECOND) for cid in (OUT, OTHER)]
-    ended = harness.coordinator.cancel(J, T0)
-    assert [e for e in ended if isinstance(e, BlobUnwanted)] == [
-        BlobUnwanted(OUT),
-        BlobUnwanted(OTHER),
-    ]
+    assert wanted == [BlobWanted(cid, A, 600 * SECOND, owner=OwnerKind.JOB) for cid in (OUT, OTHER)]
+    assert harness.coordinator.holds.of_kind(OwnerKind.JOB) == {J: (OUT, OTHER)}
+    harness.coordinator.cancel(J, T0)
+    assert not harness.coordinator.holds.owners
 
 
 def test_job_without_its_blobs_fails() -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Persist
+from meshd.core import BlobFailed, BlobStored, BlobWanted, Effect, OwnerKind, Persist
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.guard import CheckpointAvailable
@@ -83,7 +83,8 @@ def test_the_checkpoint_of_a_services_turn_is_not_acknowledged(no_probes: None) 
 def test_the_next_holder_gets_the_newest_checkpoint(harness: CoordinatorHarness) -> None:
     first = save_checkpoint(harness, FIRST, 10)
     assert isinstance(first[0], Persist) and reports(first) == [("saved", 0, "")]
-    assert BlobUnwanted(FIRST) in save_checkpoint(harness, SECOND_STATE, 20)
+    save_checkpoint(harness, SECOND_STATE, 20)
+    assert list(harness.coordinator.holds.owners) == [SECOND_STATE]
     # B is lost before this checkpoint has been fetched.
     harness.coordinator.on_message(B, CheckpointSaved(J, 0, 1, OUT, 30 * SECOND), T0)
     (offer,) = [
@@ -110,12 +111,11 @@ def test_a_checkpoint_is_released_when_the_result_is_delivered(harness: Coordina
     late = harness.coordinator.on_message(
         B, CheckpointSaved(J, 0, 1, SECOND_STATE, 12 * SECOND), T0
     )
-    assert late == [BlobWanted(SECOND_STATE, B, 60 * SECOND)]
-    effects = harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)
-    assert harness.status == (JobStatus.COMPLETED, "") and effects.count(BlobUnwanted(FIRST)) == 1
-    assert harness.coordinator.on_blob_stored(BlobStored(SECOND_STATE, 100), T0) == [
-        BlobUnwanted(SECOND_STATE)
-    ]
+    assert late == [BlobWanted(SECOND_STATE, B, 60 * SECOND, owner=OwnerKind.CHECKPOINT)]
+    harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)
+    assert harness.status == (JobStatus.COMPLETED, "") and FIRST not in harness.coordinator.holds
+    assert harness.coordinator.on_blob_stored(BlobStored(SECOND_STATE, 100), T0) == []
+    assert not harness.coordinator.holds.owners
 
 
 def test_a_checkpoint_that_is_no_longer_needed_is_not_replicated(
@@ -145,7 +145,7 @@ def test_after_a_failure_without_progress_the_shard_starts_from_the_beginning(
     holder = harness.row().holder
     assert holder is not None
     last = harness.coordinator.on_message(holder, finished(epoch=2, code="crashed"), T0)
-    assert offered_states(last) == [None] and BlobUnwanted(FIRST) in last
+    assert offered_states(last) == [None] and FIRST not in harness.coordinator.holds
 
 
 def submit_long(world: World, guardians: int = 0, sink: str = "a") -> JobId:

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.base.waits import REAL_TIME, Pace
-from meshd.core import BlobUnwanted, BlobWanted, Effect, ReportJob
+from meshd.base.waits import Pace
+from meshd.core import BlobWanted, Effect, OwnerKind, ReportJob
+from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.store import JobStore
@@ -35,10 +36,11 @@ class Checkpoints:
     """
 
     def __init__(
-        self, me: NodeId, store: JobStore, replicator: JobReplicator, pace: Pace = REAL_TIME
+        self, me: NodeId, store: JobStore, replicator: JobReplicator, holds: Holds, pace: Pace
     ) -> None:
         self._me = me
         self._store = store
+        self._holds = holds
         self._replicator = replicator
         self._arriving: dict[tuple[JobId, int], CheckpointAvailable] = {}
         """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
@@ -59,13 +61,15 @@ class Checkpoints:
         # Without an acknowledgement, a service's turn is never preempted.
         if saved.wants_ack and job.name not in self._store.service_turns:
             self._senders[key] = (source, saved.epoch)
-        return [BlobWanted(saved.state, source, FETCH_NS)]
+        self._holds.declare(OwnerKind.CHECKPOINT, (*key, "arriving"), [saved.state])
+        return [BlobWanted(saved.state, source, FETCH_NS, owner=OwnerKind.CHECKPOINT)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Record and replicate the checkpoint, if any, that a newly stored blob contains."""
         effects: list[Effect] = []
         for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
             checkpoint = self._arriving.pop(key)
+            self._holds.release(OwnerKind.CHECKPOINT, (*key, "arriving"))
             is_newer = self._is_newer(checkpoint)
             effects += self.keep(checkpoint)
             if is_newer:
@@ -89,20 +93,21 @@ class Checkpoints:
         """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
         for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
             del self._arriving[key]
+            self._holds.release(OwnerKind.CHECKPOINT, (*key, "arriving"))
             self._senders.pop(key, None)
 
     def keep(self, checkpoint: CheckpointAvailable) -> list[Effect]:
-        """Make a locally stored checkpoint its shard's current one, or release it if obsolete."""
+        """Make a locally stored checkpoint its shard's current one, unless it is obsolete."""
         if not self._is_newer(checkpoint):
-            return [BlobUnwanted(checkpoint.state)]
+            return []
         job = self._store.running[checkpoint.job]
         shard = checkpoint.shard
         row = job.shards[shard]
-        dropped = self.drop(job, shard)
+        self._holds.declare(OwnerKind.CHECKPOINT, (job.name, shard), [checkpoint.state])
         row = replace(row, saved=checkpoint.state, saved_ns=checkpoint.ran_ns)
         job.put(shard, replace(row, saved_inputs=checkpoint.inputs))
         report = ReportJob(job.name, "saved", shard, row.holder)
-        return [self._store.keep_shard(job, shard), *dropped, report]
+        return [self._store.keep_shard(job, shard), report]
 
     def _is_newer(self, checkpoint: CheckpointAvailable) -> bool:
         """Return whether the shard is undelivered and this is its most advanced checkpoint."""
@@ -114,30 +119,42 @@ class Checkpoints:
             return False  # The shard has been started again with other inputs.
         return checkpoint.ran_ns > row.saved_ns or checkpoint.inputs != row.saved_inputs
 
-    def before_offer(self, job: ActiveJob, shard: int) -> list[Effect]:
+    def before_offer(self, job: ActiveJob, shard: int) -> None:
         """Discard a shard's checkpoint unless it was made from the inputs that are being offered.
 
         A pipeline shard whose inputs do not exist yet loses its checkpoint too. The caller persists
         the shard's row.
         """
         if not job.spec_of(shard).takes:
-            return []
+            return
         inputs = offers.digest_of_inputs(job, shard)
         job.watches[shard].on_inputs(inputs)
-        is_valid = inputs is not None and inputs == job.shards[shard].saved_inputs
-        return [] if is_valid else self.drop(job, shard)
+        if inputs is None or inputs != job.shards[shard].saved_inputs:
+            self.drop(job, shard)
 
-    def drop(self, job: ActiveJob, shard: int) -> list[Effect]:
+    def drop(self, job: ActiveJob, shard: int) -> None:
         """Remove a shard's checkpoint from its row and release the blob."""
         row = job.shards[shard]
         if row.saved is None:
-            return []
+            return
         job.put(shard, replace(row, saved=None, saved_ns=0, saved_inputs=None))
-        return [BlobUnwanted(row.saved)]
+        self._holds.release(OwnerKind.CHECKPOINT, (job.name, shard))
+
+    def release_all(self, job: ActiveJob) -> None:
+        """Release the checkpoints of a job that has ended, or that another node now leads."""
+        for shard, row in enumerate(job.shards):
+            if row.saved is not None:
+                self._holds.release(OwnerKind.CHECKPOINT, (job.name, shard))
 
     def restore(self, job: ActiveJob) -> list[Effect]:
-        """Pin a job's checkpoints after a restart, and fetch lost ones from its guardians."""
+        """Hold a job's checkpoints after a restart, and fetch lost ones from its guardians."""
         guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
-        saved = (row.saved for row in job.shards if row.saved is not None)
-        return [BlobWanted(cid, source, FETCH_NS, others=tuple(others)) for cid in saved]
+        owner = OwnerKind.CHECKPOINT
+        saved = {shard: row.saved for shard, row in enumerate(job.shards) if row.saved is not None}
+        for shard, cid in saved.items():
+            self._holds.declare(owner, (job.name, shard), [cid])
+        return [
+            BlobWanted(cid, source, FETCH_NS, others=tuple(others), owner=owner)
+            for cid in saved.values()
+        ]

@@ -20,15 +20,16 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobFailed,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     JobSubmitted,
     Note,
+    OwnerKind,
     PayloadLost,
     ReportJob,
 )
 from meshd.core.storage import DAMAGED
+from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts
@@ -142,8 +143,9 @@ class JobCoordinator:
         self._replicator = replicator
         self.store = JobStore(me, router.steady)
         rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
+        self.holds = holds = repairs.holds if repairs else Holds()
         self._damage = Damage(me, repairs)
-        self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage)
+        self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage, holds)
         self._grants = self._leases.grants
         self._sink_failover = SinkFailover(
             me, router, self.store, self._leases.deliveries, replicator, is_revoked
@@ -161,8 +163,8 @@ class JobCoordinator:
         self._backups = Backups(self.store, self._grants, loads, self.broker, constraints)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
-        self._pinning: dict[Cid, dict[JobId, None]] = {}
-        """The jobs whose requests for each blob have neither succeeded nor failed yet."""
+        self._fetching: dict[Cid, dict[JobId, None]] = {}
+        """The jobs that await their first fetch of each blob. A failed repair ends no job."""
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self._splitter = (
             None
@@ -225,7 +227,7 @@ class JobCoordinator:
                 self._grants.await_claims(job, now)
                 for shard, _ in job.rows_held():
                     job.timers.set(shard, now + RESTORED_NS, job.deadline)
-                effects += [*self._pin(job), *self._leases.checkpoints.restore(job)]
+                effects += [*self._hold_blobs(job), *self._leases.checkpoints.restore(job)]
                 effects.append(ReportJob(job.name, "restored"))
                 if not self._replicator.is_replicated(job.name):
                     effects += self._replicator.replicate(job, now, accepted=True)
@@ -309,7 +311,7 @@ class JobCoordinator:
         if not self._replicator.is_replicated(job.name) and not is_strict:
             effects.append(ReportJob(job.name, "accepted"))
         # Send the offers first, because running the shards takes longer than replicating the job.
-        return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
+        return [*effects, *self._hold_blobs(job), *self._advance(job, now), *replicated]
 
     def cancel(self, name: JobId, now: Instant, by: Requester | None = None) -> list[Effect]:
         """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
@@ -501,7 +503,7 @@ class JobCoordinator:
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
-        self._pinning.pop(stored.cid, None)
+        self._fetching.pop(stored.cid, None)
         return self._leases.checkpoints.on_blob_stored(stored.cid, now)
 
     def on_blob_failed(self, failed: BlobFailed, now: Instant) -> None:
@@ -510,9 +512,8 @@ class JobCoordinator:
         The job ends at the next timer, once all of its requests for blobs have been made.
         """
         self._leases.checkpoints.on_blob_failed(failed.cid)
-        for name in self._pinning.pop(failed.cid, ()):
-            if job := self.store.jobs.get(name):
-                job.on_unpinned(failed.cid)
+        for name in self._fetching.pop(failed.cid, ()):
+            job = self.store.jobs.get(name)
             if job and job.running and failed.code == "blob-missing":
                 job.fail(DAMAGED if self._damage.was_damaged(failed.cid) else failed.code)
                 job.place_by(now)
@@ -589,9 +590,9 @@ class JobCoordinator:
                 self.queue.remove(job, now)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
-                unpinned = [] if job.has_ended else self._unpin(job)
+                self._release_blobs(job)
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
-                return [*dropped, *self._end_children(job, now), *unpinned]
+                return [*dropped, *self._end_children(job, now)]
             case QuorumLost():
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)
@@ -655,7 +656,9 @@ class JobCoordinator:
         _mark_delivered(job, results_of(event.rows, row))
         effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
         effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
-        return [*effects, *self._pin(job), *self._advance(job, now)] if job.running else effects
+        return (
+            [*effects, *self._hold_blobs(job), *self._advance(job, now)] if job.running else effects
+        )
 
     def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
         """Record the checkpoints fetched as a follower, so that shards can resume from them."""
@@ -707,21 +710,27 @@ class JobCoordinator:
     def _has_revoked_origin(self, job: ActiveJob) -> bool:
         return self._is_revoked(job.row.home or self._me)
 
-    def _pin(self, job: ActiveJob) -> list[Effect]:
+    def _hold_blobs(self, job: ActiveJob) -> list[Effect]:
         """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
-        for cid in job.blobs:
-            self._pinning.setdefault(cid, {})[job.name] = None
-        return [BlobWanted(cid, source, lifetime_ns, others=tuple(others)) for cid in job.blobs]
+        blobs = job.blobs
+        self.holds.declare(OwnerKind.JOB, job.name, blobs)
+        for cid in blobs:
+            self._fetching.setdefault(cid, {})[job.name] = None
+        return [
+            BlobWanted(cid, source, lifetime_ns, others=tuple(others), owner=OwnerKind.JOB)
+            for cid in blobs
+        ]
 
-    def _unpin(self, job: ActiveJob) -> list[Effect]:
-        for cid in job.blobs if self._pinning else ():
-            self._pinning.get(cid, {}).pop(job.name, None)
-            if not self._pinning.get(cid):
-                self._pinning.pop(cid, None)
-        return [BlobUnwanted(cid) for cid in job.pinned_blobs]
+    def _release_blobs(self, job: ActiveJob) -> None:
+        for cid in job.blobs if self._fetching else ():
+            self._fetching.get(cid, {}).pop(job.name, None)
+            if not self._fetching.get(cid):
+                self._fetching.pop(cid, None)
+        self.holds.release(OwnerKind.JOB, job.name)
+        self._leases.checkpoints.release_all(job)
 
     def _end(
         self,
@@ -755,7 +764,8 @@ class JobCoordinator:
             effects += self._grants.release(job, shard, code, now)
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
-        return [*effects, *self._end_children(job, now), *self._unpin(job)]
+        self._release_blobs(job)
+        return [*effects, *self._end_children(job, now)]
 
 
 def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:

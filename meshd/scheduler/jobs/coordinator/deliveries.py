@@ -164,7 +164,7 @@ class Deliveries:
         effects: list[Effect] = []
         for number in rows:
             effects += self._grants.release(job, number, "delivered", now)
-            effects += self._checkpoints.drop(job, number)
+            self._checkpoints.drop(job, number)
             job.put(number, job.shards[number].to(Phase.DELIVERED))
         for number in backups:
             _credit_backup(job, number)

@@ -115,8 +115,6 @@ class ActiveJob:
     """Total size of the blobs that each guardian copies, or 0 if that is small or unknown."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
-    unpinned: set[Cid] = field(default_factory=set)
-    """The job's blobs that this node could not get, and to which it thus has no reference."""
     has_met_full_store: bool = False
     """Whether any node has lacked room for the job, without which no row need be searched."""
 
@@ -225,8 +223,7 @@ class ActiveJob:
     @property
     def pinned_blobs(self) -> list[Cid]:
         """The blobs that this node keeps until the job ends: its files and its checkpoints."""
-        files = (cid for cid in self.blobs if cid not in self.unpinned)
-        return [*files, *(row.saved for row in self.shards if row.saved is not None)]
+        return [*self.blobs, *(row.saved for row in self.shards if row.saved is not None)]
 
     @property
     def holders(self) -> tuple[NodeId, ...]:
@@ -288,9 +285,6 @@ class ActiveJob:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
         self.failure_code = code
         self._stir()
-
-    def on_unpinned(self, cid: Cid) -> None:
-        self.unpinned.add(cid)
 
     def on_clock_jump(self, by_ns: Duration) -> None:
         """Move the times at which the job fails or gives up its sink, since no time has passed."""

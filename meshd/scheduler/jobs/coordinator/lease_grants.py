@@ -133,7 +133,7 @@ class LeaseGrants:
         if self._waits_for_newer_node(job, shard, node, now):
             job.place_by(now)
             return []
-        discarded = self._checkpoints.before_offer(job, shard)
+        self._checkpoints.before_offer(job, shard)
         lease_ns = self._usual_lease_ns(job, shard, lot)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
@@ -147,7 +147,7 @@ class LeaseGrants:
         lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
         offer = self._offer(job, shard, node, lot, lease_ns, now)
         haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
-        return [*discarded, *self._send_lease(job, offer, now, haul_bytes)]
+        return self._send_lease(job, offer, now, haul_bytes)
 
     def _offer(
         self, job: ActiveJob, shard: int, node: NodeId, lot: Lot, lease_ns: Duration, now: Instant

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
+from meshd.network.blobs.holds import Holds
 from meshd.routing.blob_traffic import total_traffic
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import verification
@@ -60,11 +61,12 @@ class Leases:
         replicator: JobReplicator,
         rule: OwnPlacement | None,
         damage: Damage,
+        holds: Holds,
     ) -> None:
         self._loads = loads
         self._store = store
         inputs = HeldInputs(router)
-        self.checkpoints = checkpoints = Checkpoints(me, store, replicator, router.pace)
+        self.checkpoints = checkpoints = Checkpoints(me, store, replicator, holds, router.pace)
         self.grants = LeaseGrants(me, router, loads, store, replicator, rule, checkpoints, inputs)
         self.deliveries = Deliveries(router, loads, store, self.grants, checkpoints)
         self.setbacks = Setbacks(

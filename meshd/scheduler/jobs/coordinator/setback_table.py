@@ -52,11 +52,11 @@ class Cause(Enum):
     FILES_UNFETCHED = auto()
     """The files that earlier stages left in `out/` did not arrive."""
     FILES_DISCARDED = auto()
-    """Those files have failed to arrive so often that the shard now runs without them."""
+    """The passed files have failed to arrive so often that the shard now runs without them."""
     OUTPUT_UNFETCHED = auto()
     """The output of an earlier shard did not arrive."""
     OUTPUT_LOST = auto()
-    """Such outputs have failed to arrive so often that the earlier shards run again."""
+    """Earlier outputs have failed to arrive so often that the earlier shards run again."""
     COPY_MISSING = auto()
     """A node that was believed to have a copy of the shard's published input has none."""
     INPUT_LOST = auto()

@@ -120,10 +120,12 @@ class Setbacks:
         cause, node, code, _, damaged = setback
         is_stuck = SETBACKS[cause].doubts_checkpoint and row.saved_ns == row.resumed_ns
         is_lost = damaged and damaged == row.saved and self._damage.is_beyond_repair(damaged)
-        effects = self._checkpoints.drop(job, number) if is_stuck or is_lost else []
+        if is_stuck or is_lost:
+            self._checkpoints.drop(job, number)
         if cause is Cause.FILES_DISCARDED:
             text = f"[the files in out/ of earlier stages are discarded, because of {code}]\n"
             job.log.add(now, number, node, text)
+        effects: list[Effect] = []
         for shard in job.spec_of(number).takes if cause is Cause.OUTPUT_LOST else ():
             if (producer := job.producer_of(shard)) is not None:
                 effects += self._grants.reclaim(job, producer, code, now)
