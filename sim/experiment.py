@@ -21,7 +21,6 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim import released_names
@@ -50,11 +49,9 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import (
     ScenarioFile,
     find_scenario,
-    line_of,
     read_scenario,
     scenario_from_mapping,
-    script_key_lines,
-    with_location,
+    script_document,
 )
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import mode_of
@@ -386,8 +383,7 @@ def read_script(path: Path) -> ScenarioFile:
     try:
         scenario = scenario_from_mapping(fields)
     except ScenarioError as error:
-        lines = script_key_lines(read_user_text(path))
-        raise with_location(error, line_of(lines, error.where), path) from None
+        raise ScenarioError.from_faults(error.faults, script_document(path)) from None
     return ScenarioFile(path, "", scenario)
 
 

@@ -69,12 +69,6 @@ def some_names(names: Sequence[str], count_max: int = 10) -> str:
     return ", ".join(names[:count_max]) + more
 
 
-def check_key(key: str, known: Collection[str]) -> None:
-    """Raise a `ValueError` with a hint if a key of a user's file is not a known one."""
-    if key not in known:
-        raise ValueError(f"unknown key {key!r}{did_you_mean(key, known)}")
-
-
 def not_found(code: str, kind: str, name: str, known: Iterable[str]) -> NotFound:
     """Return a `NotFound` error for an unknown name, with close matches suggested in its message.
 

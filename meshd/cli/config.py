@@ -14,6 +14,9 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.base.intake.documents import (
+    edit_toml,
+)
 from meshd.base.intake.functions import is_function_name
 from meshd.base.intake.places import is_station_file, point_with_map_file, split_places
 from meshd.cli.output import Home, Json, print_table
@@ -271,22 +274,15 @@ def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
     changed = {key: value for key, value in changes.items() if before.get(key) != value}
     if not changed:
         return {}
-    import tomlkit  # takes 20 ms to import
-
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.touch(mode=0o600)
         os.close(os.open(path, os.O_WRONLY))  # Fail now if the file is read-only.
-        document = tomlkit.loads(read_user_settings(path))
+        text = edit_toml(read_user_settings(path), changed)
         mode = stat.S_IMODE(path.stat().st_mode)
     except OSError as error:
         raise unwritable_error(path, error) from None
-    for key, value in changed.items():
-        if value is None:
-            document.pop(key, None)  # A detached daemon may have just saved the same change.
-        else:
-            document[key] = value
-    write_atomically(path, tomlkit.dumps(document).encode(), mode)
+    write_atomically(path, text.encode(), mode)
     return changed
 
 

@@ -13,6 +13,7 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.base.names import some_names
 from meshd.base.sizes import parse_mebibytes
 from meshd.cli.completion import complete_node
@@ -35,7 +36,6 @@ from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
 from protocols import abilities
@@ -457,7 +457,7 @@ def _submit_stdin(
 
     No shard is left without a line, since programs such as grep fail on an empty input.
     """
-    check_job(JobDocument(keys, {}), Path(), "the job", "")  # Fail before any input is consumed.
+    check_job(ParsedDocument(keys), Path(), "the job", "")  # Fail before any input is consumed.
     client.get("/v1/id")
     with spooled_stdin() as path:
         lines = count_text_lines(Content.of(path), keys["shards"])
@@ -476,7 +476,7 @@ def _submit(
     """Submit a job built from job file keys, and return its id and whether its output is live."""
     keys = with_possible_time_limit(client, keys)
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
-    parsed = check_job(JobDocument(keys, {}), Path(), "the job", title)
+    parsed = check_job(ParsedDocument(keys), Path(), "the job", title)
     if complete is None:
         built = build_job(parsed, find=held_file_finder(client, print_warning))
     else:  # Warnings about the program would not hold for the completed job.

@@ -128,13 +128,13 @@ def _turn(
 
     The options are validated in the same way as a job file.
     """
+    from meshd.base.intake.documents import ParsedDocument
     from meshd.host.jobfiles import build, read
-    from meshd.host.jobfiles.parser import JobDocument
     from meshd.orbits.sky.regions import find_region
 
     label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
     region = find_region(label, motion["radius_km"], outline)
-    document = JobDocument({**work, "placement": {"region": {"place": place, **motion}}}, {})
+    document = ParsedDocument({**work, "placement": {"region": {"place": place, **motion}}})
     job = build.build(read.check_job(document, Path(), name, name))
     if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}

@@ -6,7 +6,7 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from meshd.host.jobfiles.parser import JobDocument
+from meshd.base.intake.documents import ParsedDocument
 from meshd.host.jobfiles.read import ParsedJob, check_job
 
 
@@ -15,7 +15,7 @@ def check_generated_job(keys: dict[str, Any], folder: Path, source: str, name: s
 
     Warnings about the program do not apply, because the client chooses or completes it.
     """
-    parsed = check_job(JobDocument(keys, {}), folder, source, name)
+    parsed = check_job(ParsedDocument(keys), folder, source, name)
     for warning in parsed.region_warnings:
         logging.getLogger("meshd").warning(warning)
     return parsed

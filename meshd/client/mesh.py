@@ -15,6 +15,7 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.base.python_version import python_version
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
@@ -26,7 +27,6 @@ from meshd.client.standing import build_standing, follow_results, standing_path,
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job, read_job
 from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError, MeshError, NotFound
@@ -758,7 +758,7 @@ def _built(client: Client, job: Job | Path, folder: Path | None, split: int) -> 
     if isinstance(job, Job):
         if job.function is not None or job.items is not None or job.requirements:
             return _built_python(client, job, Path(folder or Path.cwd()), split)
-        document = JobDocument(replace(job, requirements=()).to_document(), {})
+        document = ParsedDocument(replace(job, requirements=()).to_document())
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
     else:
         written = read_job(Path(job))

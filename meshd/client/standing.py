@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.client.connection import Client
 from meshd.client.out_files import save_archive
 from meshd.client.upload import upload
 from meshd.host.adapters.atomic_file import fsync_path, replacing_file, unwritable_error
 from meshd.host.jobfiles.build import BuiltJob, build
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.published import HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
@@ -45,7 +45,7 @@ def build_standing(keys: dict[str, Any], name: str, warn: Callable[[str], None])
 
     The keys are checked as those of a job with one published file, because a model needs an input.
     """
-    parsed = check_job(JobDocument(keys | {"published": "*"}, {}), Path.cwd(), "the job", name)
+    parsed = check_job(ParsedDocument(keys | {"published": "*"}), Path.cwd(), "the job", name)
     for warning in parsed.warnings:
         warn(warning)
     job = build(parsed, find=lambda *_: [HeldFile("", cid_of(b""), 0, "any")])

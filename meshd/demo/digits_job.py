@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import io
-import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+
+from meshd.base.intake.documents import (
+    parse_toml,
+)
 
 Array = npt.NDArray[Any]
 
@@ -50,7 +53,7 @@ class DigitsJob:
 
 def load_digits(folder: Path) -> DigitsJob:
     """Load the digits example from a directory that contains `digits.job.toml` and its data."""
-    job = tomllib.loads((folder / "digits.job.toml").read_text(encoding="utf-8"))
+    job = parse_toml((folder / "digits.job.toml").read_text(encoding="utf-8")).data
     return DigitsJob(
         model=(folder / job["model"]).read_bytes(),
         images=np.load(folder / job["input"], allow_pickle=False),

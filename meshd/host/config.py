@@ -8,16 +8,22 @@ from __future__ import annotations
 
 import os
 import sys
-import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, Literal, get_args
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
 
 from meshd.base.durations import parse_duration
+from meshd.base.intake.documents import (
+    DocumentError,
+    ParsedDocument,
+    parse_toml,
+)
+from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
 from meshd.base.sizes import parse_mebibytes
@@ -323,23 +329,12 @@ def load_config(
     merged = {key: value for layer in layers for key, value in layer.items()}
     if predates_sandbox(home):
         merged.setdefault("sandbox", "off")
-    config = _convert(merged, "the command line")
-    if config.constellation and config.catalog:
-        raise InputError("bad-config", "give either a constellation or a catalog, not both")
-    _check_addresses(config)
-    _check_api(config)
-    if not is_craft_file(config.craft):  # a file that is gone must not block `meshd config`
-        spacecraft_named(config.craft)
-    if config.satellite and config.city:
-        raise InputError("bad-config", "give either a satellite or a city, not both")
-    if config.site and not (config.constellation or config.catalog):
-        raise InputError(
-            "bad-config",
-            f"{config.site!r} needs a constellation: add --constellation PRESET or --catalog FILE",
-        )
-    if config.bookings and not (config.constellation or config.catalog):
-        message = "bookings need a constellation: add --constellation PRESET or --catalog FILE"
-        raise InputError("bad-config", message)
+    config = _convert(ParsedDocument(merged, source="the command line"))
+    if faults := list(_merged_faults(config)):
+        stored = [fault for fault in faults if fault.place[0] in layers[0]]
+        lines = [fault.message for fault in faults if fault not in stored]
+        lines += _read_file(home).report(stored).splitlines()
+        raise InputError(faults[0].code or "bad-config", "\n".join(lines))
     return config
 
 
@@ -377,40 +372,57 @@ def _layers(
     given = {key: value for key, value in flags.items() if value is not None}
     above = environment | given
     replaced = {*above, *(rival for key, rival in RIVALS.items() if above.get(key))}
-    file = {key: value for key, value in read_settings(home).items() if key not in replaced}
-    _convert(file, str(home / FILE))
+    document = _read_file(home)
+    file = {key: value for key, value in document.data.items() if key not in replaced}
+    _convert(replace(document, data=file))
     return [file, environment, given]
 
 
-def _check_addresses(config: Config) -> None:
-    """Validate the listen and announce addresses.
+def _merged_faults(config: Config) -> Iterator[KeyFault]:
+    """Yield the conflicts between settings, and the errors in addresses and in `craft`."""
+    if config.constellation and config.catalog:
+        yield KeyFault(("catalog",), "give either a constellation or a catalog, not both")
+    for index, address in enumerate(config.listen):
+        yield from _refusal(("listen", index), split_address, address)
+    for index, address in enumerate(config.announce):
+        yield from _refusal(("announce", index), _check_announced, address)
+    if config.api:
+        yield from (KeyFault(("api",), message) for message in _api_faults(config))
+    if not is_craft_file(config.craft):  # a file that is gone must not block `meshd config`
+        yield from _refusal(("craft",), spacecraft_named, config.craft)
+    if config.satellite and config.city:
+        yield KeyFault(("city",), "give either a satellite or a city, not both")
+    if not (config.constellation or config.catalog):
+        advice = "add --constellation PRESET or --catalog FILE"
+        if config.site:
+            key = "satellite" if config.satellite else "city"
+            yield KeyFault((key,), f"{config.site!r} needs a constellation: {advice}")
+        if config.bookings:
+            yield KeyFault(("bookings",), f"bookings need a constellation: {advice}")
 
-    Raises:
-        InputError: "bad-address" if an address is malformed, or "bad-config" if an announced
-            address has a wildcard host or port 0.
-    """
-    for address in config.listen:
-        split_address(address)
-    for address in config.announce:
-        host, port = host_and_port(split_address(address)[1])
-        if host in ("0.0.0.0", "::") or not port:
-            message = f"no node can dial --announce {address}: name a host and its port"
-            raise InputError("bad-config", message)
+
+def _refusal(place: KeyPath, parse: Callable[[str], object], text: str) -> Iterator[KeyFault]:
+    try:
+        parse(text)
+    except InputError as error:
+        yield KeyFault(place, error.message, error.code)
 
 
-def _check_api(config: Config) -> None:
-    """Raise "bad-config" unless the shared API, if enabled, has an operator and uses loopback."""
-    if not config.api:
-        return
-    if not config.trust:
-        message = "--api needs an operator to issue its access tokens: name one with --trust"
+def _check_announced(address: str) -> None:
+    host, port = host_and_port(split_address(address)[1])
+    if host in ("0.0.0.0", "::") or not port:
+        message = f"no node can dial --announce {address}: name a host and its port"
         raise InputError("bad-config", message)
+
+
+def _api_faults(config: Config) -> Iterator[str]:
+    if not config.trust:
+        yield "--api needs an operator to issue its access tokens: name one with --trust"
     if not config.api.startswith(("127.", "localhost:", "[::1]:")):
-        message = (
+        yield (
             f"--api {config.api} is open to other machines, and capabilities would travel in the "
             "clear: use a loopback port, such as 127.0.0.1:9470, behind a TLS proxy or SSH tunnel"
         )
-        raise InputError("bad-config", message)
 
 
 def read_settings(home: Path) -> dict[str, Any]:
@@ -419,12 +431,20 @@ def read_settings(home: Path) -> dict[str, Any]:
     Raises:
         InputError: "bad-config" if the file cannot be read or is not valid TOML.
     """
+    return _read_file(home).data
+
+
+def _read_file(home: Path) -> ParsedDocument:
     path = home / FILE
     try:
-        return tomllib.loads(read_user_settings(path)) if path.exists() else {}
+        return (
+            parse_toml(read_user_settings(path), str(path)) if path.exists() else ParsedDocument({})
+        )
+    except DocumentError as error:
+        raise InputError("bad-config", str(error)) from None
     except InputError as error:
         raise InputError("bad-config", error.message) from None
-    except (OSError, tomllib.TOMLDecodeError) as error:
+    except OSError as error:
         raise InputError("bad-config", f"{path}: {error}") from None
 
 
@@ -437,7 +457,7 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
             settings[name] = split_places([text])
         elif text is not None:
             settings[name] = text.split(",") if name in LISTS else text
-    _convert(settings, "the environment")
+    _convert(ParsedDocument(settings, source="the environment"))
     return settings
 
 
@@ -453,48 +473,42 @@ def check_key(key: str, source: str) -> None:
         raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
 
 
-def _convert(data: dict[str, Any], source: str) -> Config:
-    for key in data:
-        check_key(key, source)
-    if data.get("sandbox", "basic") not in get_args(SandboxLevel):
-        message = f"sandbox must be basic, strict or off, not {data['sandbox']!r}"
-        raise InputError("bad-config", f"{source}: {message}")
+def _convert(document: ParsedDocument) -> Config:
+    """Return the settings of one source, or raise "bad-config" with all of its errors."""
+    data = document.data
     for key in LISTS:
         if isinstance(data.get(key), str):
             data[key] = [data[key]] if data[key] else []
-    try:
-        config = msgspec.convert(data, Config, strict=False)
-    except msgspec.ValidationError as error:
-        raise InputError("bad-config", f"{source}: {error}") from None
-    _check_pass_tolerance(config.pass_tolerance, source)
-    _check_memory(config, source)
-    _check_age("files_max_age", config.files_max_age, source)
-    _check_age("results_max_age", config.results_max_age, source)
+    faults = shape_faults(data, Config, strict=False)
+    wrong = {fault.place[0] for fault in faults}
+    config = msgspec.convert({key: data[key] for key in data.keys() - wrong}, Config, strict=False)
+    for key, allowed in _out_of_range(config):
+        faults.append(KeyFault((key,), f"{key} must be {allowed}, not {data[key]!r}"))
+    if faults:
+        raise InputError("bad-config", document.report(faults))
     return config
 
 
-def _check_memory(config: Config, source: str) -> None:
+def _out_of_range(config: Config) -> Iterator[tuple[str, str]]:
+    """Yield the key of each invalid size or duration, with a description of the valid values."""
+    if not _is_within(parse_duration, config.pass_tolerance, 0, PASS_TOLERANCE_MAX_NS):
+        minutes = PASS_TOLERANCE_MAX_NS // MINUTE
+        yield "pass_tolerance", f"a duration from 0s to {minutes}m, such as 90s"
+    if not _is_within(lambda each: each.memory_mb, config, MEMORY_MB_MIN, MEMORY_MB_MAX):
+        sizes = f"from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T"
+        yield "memory", f"a size {sizes}, such as 8G, or that in MiB"
+    for key in ("files_max_age", "results_max_age"):
+        age = getattr(config, key)
+        if age and not _is_within(parse_duration, age, 1, RETENTION_MAX_NS):
+            days = RETENTION_MAX_NS // (24 * HOUR)
+            yield key, f"a duration above 0 and up to {days}d, such as 30d"
+
+
+def _is_within(parse: Callable[[Any], int | None], value: object, low: int, high: int) -> bool:
     with suppress(InputError):
-        if config.memory_mb is None or MEMORY_MB_MIN <= config.memory_mb <= MEMORY_MB_MAX:
-            return
-    allowed = f"a size from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T, such as 8G, or that in MiB"
-    raise InputError("bad-config", f"{source}: memory must be {allowed}, not {config.memory!r}")
-
-
-def _check_age(key: str, text: str, source: str) -> None:
-    with suppress(InputError):
-        if not text or 0 < parse_duration(text) <= RETENTION_MAX_NS:
-            return
-    allowed = f"a duration above 0 and up to {RETENTION_MAX_NS // (24 * HOUR)}d, such as 30d"
-    raise InputError("bad-config", f"{source}: {key} must be {allowed}, not {text!r}")
-
-
-def _check_pass_tolerance(text: str, source: str) -> None:
-    with suppress(InputError):
-        if parse_duration(text) <= PASS_TOLERANCE_MAX_NS:
-            return
-    allowed = f"a duration from 0s to {PASS_TOLERANCE_MAX_NS // MINUTE}m, such as 90s"
-    raise InputError("bad-config", f"{source}: pass_tolerance must be {allowed}, not {text!r}")
+        number = parse(value)
+        return number is None or low <= number <= high
+    return False
 
 
 def is_loopback(address: str) -> bool:

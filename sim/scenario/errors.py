@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from meshd.base.intake.documents import (
+    ParsedDocument,
+)
+from meshd.base.intake.key_faults import KeyFault, dotted
 from protocols.errors import InputError, MeshError
 
 
@@ -16,6 +20,18 @@ class ScenarioError(InputError):
         super().__init__("bad-scenario", f"{message}, at {where}" if where else message)
         self.where = where
         """Path of the offending key, such as `timeline[2].nodes`; "" for the whole scenario."""
+        self.faults: Sequence[KeyFault] = [KeyFault((where,), self.message)]
+        """Every mistake that the message lists. `where` is the key of the first."""
+
+    @classmethod
+    def from_faults(
+        cls, faults: Sequence[KeyFault], document: ParsedDocument | None = None
+    ) -> ScenarioError:
+        """Return an error that lists all faults, with their lines in `document` if it is given."""
+        error = cls((document or ParsedDocument({})).report(faults))
+        error.where = dotted(faults[0].place)
+        error.faults = faults
+        return error
 
 
 class UnknownId(ScenarioError, RuntimeError):

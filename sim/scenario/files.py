@@ -8,31 +8,33 @@
 from __future__ import annotations
 
 import ast
-import json
 import math
-import re
-import tomllib
 import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any
 
 import msgspec
 
+from meshd.base.intake.documents import (
+    DocumentError,
+    ParsedDocument,
+    format_toml,
+    key_lines,
+    parse_toml,
+)
+from meshd.base.intake.key_faults import KeyFault, fields_of, shape_faults
 from meshd.base.intake.places import is_station_file
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.craft_files import read_craft_file
 from meshd.host.adapters.user_files import expand_station_files, read_user_settings, read_user_text
-from meshd.host.jobfiles.parser import toml_key_lines
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
-from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.errors import MeshError
 from protocols.types import HOUR
 from sim.scenario.actions import (
-    ACTIONS,
     DURATION_FIELDS,
     Action,
     FaultAction,
@@ -48,19 +50,10 @@ from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
-    Cable,
-    ContactWindow,
-    EmulatorRules,
     Hardware,
-    LetterFlow,
-    LinkRules,
     Liveness,
-    MeasuredLink,
     NodeRules,
-    PacketFlow,
     Scenario,
-    SiteProgram,
-    Subset,
     Truth,
 )
 
@@ -72,31 +65,6 @@ SCENARIO_BYTES_MAX = 1_000_000
 
 SPAN_DAYS_MAX = 36_500
 """Maximum number of days in a retention, a certificate's lifetime or the error of a `reboot`."""
-
-TABLES: dict[str, type[msgspec.Struct]] = {
-    "subset": Subset,
-    "link": LinkRules,
-    "node": NodeRules,
-    "truth": Truth,
-    "liveness": Liveness,
-    "emulator": EmulatorRules,
-}
-"""The scenario keys that hold one TOML table, with its type, in the order `to_toml` writes."""
-
-LISTS: dict[str, Any] = {
-    "hardware": Hardware,
-    "packets": PacketFlow,
-    "letters": LetterFlow,
-    "jobs": Submit,
-    "cables": Cable,
-    "contacts": ContactWindow,
-    "timeline": Action,
-    "programs": SiteProgram,
-    "traces": MeasuredLink,
-}
-"""The scenario keys that hold a list of tables, with the item type, in the order
-`to_toml` writes.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,12 +116,12 @@ class ScenarioFile:
             frames = traceback.extract_tb(error.__traceback__)
             lines = [frame.lineno for frame in frames if Path(frame.filename) == script]
             if lines:
-                return with_location(error, lines[-1], script)
-        if self.text:
-            key_lines = key_lines_of(self.text)
-        else:
-            key_lines = script_key_lines(read_user_text(self.path))
-        return with_location(error, line_of(key_lines, error.where), self.path)
+                in_script = ParsedDocument({}, {"": lines[-1]}, str(script), is_terse=True)
+                return ScenarioError.from_faults(error.faults, in_script)
+        if not self.text:
+            return ScenarioError.from_faults(error.faults, script_document(self.path))
+        document = ParsedDocument({}, key_lines(self.text), str(self.path), is_terse=True)
+        return ScenarioError.from_faults(error.faults, document)
 
 
 def with_craft(scenario: Scenario, folder: Path) -> Scenario:
@@ -212,11 +180,12 @@ def parse_scenario(text: str, path: Path | None = None) -> Scenario:
         ScenarioError: If the text is invalid. The message gives the line, and `path` if given.
     """
     try:
-        return scenario_from_mapping(tomllib.loads(text))
-    except tomllib.TOMLDecodeError as error:
-        raise with_location(ScenarioError(f"not TOML: {error}"), None, path) from None
+        document = parse_toml(text, str(path or ""), is_terse=True)
+        return scenario_from_mapping(document.data)
+    except DocumentError as error:
+        raise ScenarioError(str(error)) from None
     except ScenarioError as error:
-        raise with_location(error, line_of(key_lines_of(text), error.where), path) from None
+        raise ScenarioError.from_faults(error.faults, document) from None
 
 
 def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
@@ -225,23 +194,7 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
     Raises:
         ScenarioError: If the mapping is not a valid scenario.
     """
-    # Tables and items are converted separately first, because msgspec does not name the bad item.
-    for key, kind in LISTS.items():
-        items = data.get(key, [])
-        if not isinstance(items, list):
-            raise ScenarioError(
-                f"write [[{key}]] with double brackets: it is a list of tables", key
-            )
-        for index, item in enumerate(items):
-            _convert(item, kind, f"{key}[{index}]")
-    for key, table in TABLES.items():
-        if key in data:
-            _convert(data[key], table, key)
-    for key in ("expect", "parameters"):
-        numbers = data.get(key)
-        for name, value in numbers.items() if isinstance(numbers, dict) else ():
-            _convert(value, float, f"{key}.{name}")
-    scenario: Scenario = _convert(data, Scenario, "")
+    scenario: Scenario = _convert(data, Scenario)
     check_scenario(scenario)
     if "sample_every" in data:
         return scenario
@@ -267,34 +220,53 @@ def check_scenario(scenario: Scenario) -> None:
     """Validate what types cannot express: a scenario's durations, times and combinations of keys.
 
     Raises:
-        ScenarioError: For the first mistake found.
+        ScenarioError: With the mistakes that all checks have found.
     """
-    if sum(map(bool, (scenario.constellation, scenario.catalog, scenario.members))) != 1:
-        raise ScenarioError("give exactly one of constellation, catalog and members")
-    if (scenario.cables or scenario.contacts) and not scenario.members:
-        raise ScenarioError("cables and contacts need `members`: with orbits, links are predicted")
-    if scenario.parameters and not scenario.script:
-        raise ScenarioError("only a script reads parameters, and there is none", "parameters")
-    check_names(scenario)
-    if len(scenario.named_programs) < len(scenario.programs or ()):
-        raise ScenarioError("two programs have the same name", "programs")
-    _check_craft(scenario.node)
-    _parse(parse_time, scenario.epoch, "epoch")
-    for where, text in _durations(scenario):
-        _parse(parse_duration, text, where)
+    faults: list[KeyFault] = []
+
+    def check(rule: Callable[..., object], *arguments: object) -> None:
+        try:
+            rule(*arguments)
+        except ScenarioError as error:
+            faults.extend(error.faults)
+
+    for where, text in (*_durations(scenario), *_instants(scenario)):
+        check(_parse, parse_duration, text, where)
+    if not faults:  # Only valid times can be compared.
+        for where, text in _instants(scenario):
+            check(_check_instant, scenario, text, where)
+        if scenario.liveness is not None:
+            check(_check_liveness, scenario.liveness, scenario)
+    check(_check_craft, scenario.node)
+    check(_parse, parse_time, scenario.epoch, "epoch")
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
-            _check_action(action, f"{key}[{index}].")
-    for where, text in _instants(scenario):
-        if _parse(parse_duration, text, where) > scenario.duration_ns:
-            raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
-    if scenario.liveness is not None:
-        _check_liveness(scenario.liveness, scenario)
+            check(_check_action, action, f"{key}[{index}].")
     if scenario.truth:
-        _check_truth(scenario.truth, scenario)
-    _check_packets(scenario)
-    _check_hardware(scenario)
-    _check_lifetimes(scenario)
+        check(_check_truth, scenario.truth, scenario)
+    for rule in (_check_parts, check_names, _check_packets, _check_hardware, _check_lifetimes):
+        check(rule, scenario)
+    if faults:
+        raise ScenarioError.from_faults(faults)
+
+
+def _check_parts(scenario: Scenario) -> None:
+    """Check that the scenario has one source of nodes, and that its top-level keys fit together."""
+    sources = [key for key in ("constellation", "catalog", "members") if getattr(scenario, key)]
+    if len(sources) != 1:
+        raise ScenarioError("give exactly one of constellation, catalog and members", *sources[1:2])
+    if (scenario.cables or scenario.contacts) and not scenario.members:
+        message = "cables and contacts need `members`: with orbits, links are predicted"
+        raise ScenarioError(message, "cables" if scenario.cables else "contacts")
+    if scenario.parameters and not scenario.script:
+        raise ScenarioError("only a script reads parameters, and there is none", "parameters")
+    if len(scenario.named_programs) < len(scenario.programs or ()):
+        raise ScenarioError("two programs have the same name", "programs")
+
+
+def _check_instant(scenario: Scenario, text: str, where: str) -> None:
+    if parse_duration(text) > scenario.duration_ns:
+        raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
 
 
 def _check_hardware(scenario: Scenario) -> None:
@@ -383,7 +355,7 @@ def action_from_mapping(data: dict[str, Any]) -> Action:
     Raises:
         ScenarioError: If the mapping is not a valid action. Its key path is the offending key.
     """
-    action: Action = _convert(data, Action, "")
+    action: Action = _convert(data, Action)
     _check_action(action, "")
     return action
 
@@ -500,97 +472,25 @@ def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
         return parse(text)
 
 
-# --- msgspec's errors, with spelling suggestions ------------------------------------------------
-
-_UNKNOWN_KEY = re.compile(r"unknown field `(?P<key>[^`]*)`")
-"""A pattern that extracts the key from msgspec's "unknown field" error."""
-
-_INVALID_ENUM = re.compile(r"[Ii]nvalid enum value '(?P<value>[^']*)'")
-"""A pattern that extracts the value from msgspec's "invalid enum value" error."""
-
-_ERROR_PATH = re.compile(r" - at `\$(?P<path>[^`]*)`")
-"""A pattern that extracts the path of the offending value from a msgspec error."""
+def _convert(data: dict[str, Any], kind: Any) -> Any:
+    """Convert data to the type `kind`, or raise a `ScenarioError` with every key that is wrong."""
+    if faults := shape_faults(data, kind):
+        raise ScenarioError.from_faults(faults)
+    return msgspec.convert(data, kind)
 
 
-def _convert(data: Any, kind: Any, where: str) -> Any:
-    """Convert parsed TOML data to the type `kind`, with a spelling suggestion in any error.
-
-    Raises:
-        ScenarioError: If the data does not match. Its key path is `where` or a key inside it.
-    """
-    try:
-        return msgspec.convert(data, kind)
-    except msgspec.ValidationError as error:
-        text = str(error)
-    match = _ERROR_PATH.search(text)
-    inner = match["path"] if match else ""
-    message = _ERROR_PATH.sub("", text)
-    place = f"{where}{inner}".lstrip(".")
-    tag = str(data.get("do")) if isinstance(data, dict) else ""
-    table = ACTIONS.get(tag) if kind is Action else kind
-    if unknown := _UNKNOWN_KEY.search(text):
-        key = unknown["key"]
-        hint = did_you_mean(key, table.__struct_encode_fields__ if table else ())
-        if place == "node.craft":
-            hint = did_you_mean(key, SpacecraftTable.__struct_fields__)
-        raise ScenarioError(f"unknown key {key!r}{hint}", f"{place}.{key}".lstrip("."))
-    if invalid := _INVALID_ENUM.search(text):
-        value = invalid["value"]
-        message = f"{value!r} is not a valid value{did_you_mean(value, _choices(table, inner[1:]))}"
-    if inner == ".do":
-        message = f"no action is called {data['do']!r}{did_you_mean(tag, ACTIONS)}"
-    raise ScenarioError(message[0].lower() + message[1:], place)
+# --- the lines of a Python experiment -----------------------------------------------------------
 
 
-def _choices(table: Any, field: str) -> set[str]:
-    """Return the allowed values of a struct's `Literal` field."""
-    choices: set[str] = set()
-    types = [get_type_hints(table).get(field)] if table else []
-    while types:
-        kind = types.pop()
-        if get_origin(kind) is Literal:
-            choices |= set(map(str, get_args(kind)))
-        else:
-            types += get_args(kind)
-    return choices
-
-
-# --- line numbers of errors ---------------------------------------------------------------------
-
-
-def with_location(error: ScenarioError, line: int | None, path: Path | None) -> ScenarioError:
-    """Return the error with `path:line:` prepended to its message, omitting a part that is None."""
-    location = ":".join(str(part) for part in (path, line) if part is not None)
-    if not location:
-        return error
-    located = ScenarioError(f"{location if path else f'line {location}'}: {error.message}")
-    located.where = error.where
-    return located
-
-
-def line_of(key_lines: dict[str, int], where: str) -> int | None:
-    """Return the line number of a key path or of its nearest enclosing key, or None if unknown."""
-    while where and where not in key_lines:
-        where = where[: max(where.rfind("."), where.rfind("["), 0)]
-    return key_lines.get(where)
-
-
-def key_lines_of(text: str) -> dict[str, int]:
-    """Map each key path in a TOML text, such as `timeline[2].at`, to its 1-based line number."""
-    return {
-        "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in place)[1:]: line
-        for place, line in toml_key_lines(text).items()
-    }
-
-
-def script_key_lines(source: str) -> dict[str, int]:
-    """Map each key path in the `SCENARIO` literal of a Python experiment to its line number."""
-    for node in ast.parse(source).body:
+def script_document(path: Path) -> ParsedDocument:
+    """Return the lines of the keys in the `SCENARIO` literal of an experiment, without its data."""
+    lines: dict[str, int] = {}
+    for node in ast.parse(read_user_text(path)).body:
         if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
             targets = node.targets if isinstance(node, ast.Assign) else [node.target]
             if any(isinstance(target, ast.Name) and target.id == "SCENARIO" for target in targets):
-                return dict(_literal_lines(node.value, ""))
-    return {}
+                lines.update(_literal_lines(node.value, ""))
+    return ParsedDocument({}, lines, str(path), is_terse=True)
 
 
 def _literal_lines(value: ast.expr, path: str) -> Iterator[tuple[str, int]]:
@@ -612,55 +512,25 @@ def to_toml(scenario: Scenario) -> str:
     """Serialise a scenario as TOML that parses back to an equal scenario, omitting
     default values.
     """
-    data: dict[str, Any] = msgspec.to_builtins(scenario, order=None)
-    defaults = _defaults(scenario) | {"sample_every": default_sample_every(scenario)}
-    lines = [f"# Question: {' '.join(scenario.question.split())}"]
-    numbers = ("parameters", "expect")
-    plain = {key: data[key] for key in data if key not in (*TABLES, *LISTS, *numbers)}
-    lines += _pairs(plain, defaults)
-    for key in TABLES:
-        if data.get(key) and data[key] != defaults.get(key):
-            lines += ["", f"[{key}]", *_pairs(data[key], _defaults(getattr(scenario, key)))]
-    for key in LISTS:
-        for item, value in zip(getattr(scenario, key) or (), data.get(key, ()), strict=True):
-            if key != "timeline":
-                value.pop("do", None)  # [[jobs]] are always `submit`
-            lines += ["", f"[[{key}]]", *_pairs(value, _defaults(item))]
-    for key in filter(data.get, numbers):
-        lines += ["", f"[{key}]", *_pairs(data[key], {})]
-    return "\n".join(lines) + "\n"
+    data = _written(scenario) | {"sample_every": scenario.sample_every}
+    if scenario.sample_every == default_sample_every(scenario):
+        del data["sample_every"]
+    for job in data.get("jobs", ()):
+        del job["do"]  # [[jobs]] are always `submit`
+    return format_toml(data, [f"Question: {' '.join(scenario.question.split())}"])
 
 
-def _defaults(table: msgspec.Struct) -> dict[str, Any]:
-    """Return the default values of a struct's fields, keyed by TOML key."""
-    return {
-        field.encode_name: msgspec.to_builtins(field.default)
-        for field in msgspec.structs.fields(type(table))
-        if field.default not in (msgspec.NODEFAULT, msgspec.UNSET)
-    }
-
-
-def _pairs(values: dict[str, Any], defaults: dict[str, Any]) -> list[str]:
-    """Format the values that differ from their defaults as TOML `key = value` lines."""
-    return [
-        f"{_toml_key(key)} = {_toml_value(value)}"
-        for key, value in values.items()
-        if value is not None and value != defaults.get(key, ...)
-    ]
-
-
-def _toml_key(key: str) -> str:
-    """Quote a key unless TOML allows it bare. A metric such as `row.column` needs quotes."""
-    return key if re.fullmatch("[A-Za-z0-9_-]+", key) else _toml_value(key)
-
-
-def _toml_value(value: Any) -> str:
-    """Format a dict as an inline table, and any other value as JSON.
-
-    JSON's strings, numbers and arrays are valid TOML once the DEL character is escaped.
-    """
-    if isinstance(value, dict):
-        return "{" + ", ".join(_pairs(value, {})) + "}"
-    if isinstance(value, float):
-        return repr(value)  # JSON spells infinity differently
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+def _written(value: Any) -> Any:
+    """Return a value as dicts and lists, without the fields that have their default values."""
+    if isinstance(value, tuple | list):
+        return [_written(item) for item in value]
+    if not isinstance(value, msgspec.Struct):
+        return value
+    config = value.__struct_config__
+    table = {config.tag_field: config.tag} if config.tag_field else {}
+    for key, field in fields_of(type(value)).items():
+        item = getattr(value, field.name)
+        has_factory = field.default_factory is not msgspec.NODEFAULT
+        if item not in (None, field.default_factory() if has_factory else field.default):
+            table[key] = _written(item)
+    return table

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import Any, TypeAlias
 
 import msgspec
 
+from meshd.base.intake.documents import (
+    DocumentError,
+    parse_toml,
+)
 from meshd.base.names import did_you_mean
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import default_sample_every, scenario_from_mapping
@@ -115,8 +118,8 @@ def _unset_keys_in(kind: msgspec.inspect.Type, path: str) -> Iterator[str]:
 def _value(text: str) -> Any:
     """Parse text as a TOML value, falling back to a string so that `90s` needs no quotes."""
     try:
-        value = tomllib.loads(f"value = {text}")["value"]
-    except tomllib.TOMLDecodeError:
+        value = parse_toml(f"value = {text}").data["value"]
+    except DocumentError:
         return text
     return value if isinstance(value, bool | int | float | str | list | dict) else text
 

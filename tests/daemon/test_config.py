@@ -30,7 +30,10 @@ def test_the_order_of_sources(tmp_path: Path) -> None:
         ("slots = ", "config.toml"),
         ("speed = 0.0", "> 0"),
         ('accept_jobs = "maybe"', "accept_jobs"),
-        ('pass_tolerance = "301s"', "config.toml: pass_tolerance must be .* 0s to 5m.* not '301s'"),
+        (
+            'pass_tolerance = "301s"',
+            "config.toml, line 1: pass_tolerance must be .* 0s to 5m.* not '301s'",
+        ),
         ('pass_tolerance = "-1s"', "pass_tolerance must be a duration"),
         ("pass_tolerance = 90", "pass_tolerance"),
     ],

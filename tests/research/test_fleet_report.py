@@ -65,7 +65,7 @@ def test_a_changed_assumption_is_marked_as_the_users():
     ("text", "message"),
     [
         ("[spacecraft]\n\nmass_kgs = 1", "a.toml:3: unknown key 'spacecraft.mass_kgs'.*mass_kg"),
-        ("albedo = 0.1", "a.toml:1: unknown key 'albedo'.*sky.albedo"),
+        ("albedo = 0.1", r"a.toml:1: unknown key 'albedo'; it belongs in \[sky]"),
         ("[skies]", "unknown key 'skies'"),
         ("sky = 1", "unknown key 'sky'"),
         ("[[sky]]\nalbedo = 0.1", "unknown key 'sky'"),

@@ -87,15 +87,15 @@ def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
 @pytest.mark.parametrize(
     ("was", "becomes", "says"),
     [
-        ("min_elevation_deg", "min_elevaton_deg", "line 11: unknown key 'min_elevaton_deg'"),
+        ("min_elevation_deg", "min_elevaton_deg", "line 11: unknown key 'link.min_elevaton_deg'"),
         ("min_elevation_deg", "min_elevaton_deg", "did you mean min_elevation_deg"),
-        ("min_elevation_deg", "min_elevaton_deg", "at link.min_elevaton_deg"),
+        ("min_elevation_deg", "min_elevaton_deg", "link.min_elevaton_deg"),
         ("stations", "staions", "line 8: unknown key 'staions'; did you mean stations"),
-        ("count = 5", 'count = "5"', "line 13: expected `int`, got `str`, at packets[0].count"),
-        ("count = 5", "count = -5", "at packets[0].count"),
-        ("[[packets]]", "[packets]", "line 12: write [[packets]]"),
+        ("count = 5", 'count = "5"', "line 13: packets[0].count: expected `int`, got `str`"),
+        ("count = 5", "count = -5", "packets[0].count: "),
+        ("[[packets]]", "[packets]", "line 12: packets: write [[packets]]"),
         ("[[packets]]", "[[packts]]", "line 12: unknown key 'packts'; did you mean packets"),
-        ("min = 5", 'min = "5"', "line 16: expected `float`, got `str`, at expect.packets_del"),
+        ("min = 5", 'min = "5"', "line 16: expect.packets_delivered_min: expected `float`"),
         ("[link]", '[link]\nisl = "plusgrid"', "line 11: 'plusgrid' is not a valid value; did you"),
         ('at = "5s"', 'at = "5 parsecs"', "line 14: not a duration"),
         ('at = "5s"', 'at = "9s"', "line 14: 9s is after the end"),
@@ -104,11 +104,19 @@ def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
         ("[link]", "[link", "not TOML"),
         ('duration = "8s"', 'duration = "8s"\nepoch = "yesterday"', "line 10: not a time"),
         ('["London", "Sydney"]', '["London"]', "two stations"),
-        ("[expect]", TIMELINE.replace('"kill"', '"kil"'), "line 23: no action is called 'kil'"),
+        ("[expect]", TIMELINE.replace('"kill"', '"kil"'), "line 23: timeline[1].do: 'kil' is not"),
         ("[expect]", TIMELINE.replace('"kill"', '"kil"'), "did you mean kill"),
-        ("[expect]", TIMELINE.replace("for =", "four ="), "line 20: unknown key 'four'"),
+        (
+            "[expect]",
+            TIMELINE.replace("for =", "four ="),
+            "line 20: unknown key 'timeline[0].four'",
+        ),
         ("[expect]", TIMELINE.replace('at = "2s"', 'at = "20s"'), "line 22: 20s is after the end"),
-        ("[expect]", TIMELINE.replace('do = "kill"', ""), "line 21: object missing required field"),
+        (
+            "[expect]",
+            TIMELINE.replace('do = "kill"', ""),
+            "line 21: timeline[1]: it lacks the key `do`",
+        ),
     ],
 )
 def test_a_bad_scenario_is_refused_with_what_and_where(was: str, becomes: str, says: str):
@@ -159,7 +167,7 @@ async def experiment(mesh):
 @pytest.mark.parametrize(
     ("was", "becomes", "says"),
     [
-        ('"slots"', '"slts"', "6: unknown key 'slts'; did you mean slots?"),
+        ('"slots"', '"slts"', "6: unknown key 'node.slts'; did you mean slots?"),
         ('"duration": "10s"', '"duration": "10 parsecs"', "5: not a duration"),
         ('[{"between": ["a", "b"]}]', '[{"between": ["a", "z"]}]', "4: no member is called 'z'"),
         ('kill("a")', 'kill("z")', "11: no node is called 'z'"),

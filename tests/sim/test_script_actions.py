@@ -175,7 +175,7 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
 @pytest.mark.parametrize(
     ("body", "says"),
     [
-        ('mesh.do("cutt")', "no action is called 'cutt'.*cut"),
+        ('mesh.do("cutt")', "'cutt' is not a valid value.*cut"),
         ('mesh.do("cut", betwen=["a", "b"])', "`cut` has no 'betwen'.*between"),
         ('mesh.do("cut", between=["a"])', "cannot cut: .*length 2.*between"),
         ('mesh.cut("a", "x")', "'x'.*, at between"),
@@ -190,7 +190,7 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
         ('mesh.do("disturb", nodes="a", loss=2)', "<= 1.0, at loss"),
         ('mesh.do("submit", source="a", to="b", shards=10_001)', "<= 10000, at shards"),
         ('mesh.submit("a", "b")', "missing required field `shards`"),
-        ('mesh.submit("a", "b", shards=2.5)', "expected `int`, got `float`, at shards"),
+        ('mesh.submit("a", "b", shards=2.5)', "shards: expected `int`, got `float`"),
         ('mesh.do("str" + "eam", source="a", to="b")', "spells the word out"),
         ("mesh.run_for(None)", "not a duration: None"),
         ('mesh.packet("x")', "no packet has the id 'x'"),

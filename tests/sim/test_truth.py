@@ -182,7 +182,7 @@ def test_nodes_are_held_to_the_end_that_their_own_plan_gives(true_end_s):
     ("keys", "driver", "message"),
     [
         (PASSES | {"truth": {"shift": "soon"}}, "heap", "not a duration.*truth.shift"),
-        (PASSES | {"truth": {"shfit": "1s"}}, "heap", "unknown key 'shfit'.*shift"),
+        (PASSES | {"truth": {"shfit": "1s"}}, "heap", "unknown key 'truth.shfit'.*shift"),
         (PASSES | {"truth": {"lost": 1.0, "nodes": "c"}}, "heap", "truth.nodes"),
         (PASSES | {"truth": {}, "contacts": []}, "heap", "cables have none"),
         (PASSES | {"truth": {}, "mode": "paths"}, "heap", 'set mode = "packets"'),

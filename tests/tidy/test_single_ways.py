@@ -67,6 +67,7 @@ WAYS = {
     r"\b(V\d|JOBS_3) (not )?in (?!lacking)": dict.fromkeys(  # others ask Directory.supports
         ("protocols/features.py", "meshd/daemon/sky_rules.py"), ""
     ),
+    r"(import|from) toml(lib|kit)": {"meshd/base/intake/documents.py": "for_comment"},
     r"fromisoformat|strptime": {"meshd/host/adapters/clock.py": ""},  # --epoch, read without NumPy
 }
 """What only these files may do, and what each must use for it."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
-from meshd.base.escaping import for_comment
-from meshd.base.names import check_key
+from meshd.base.intake.documents import (
+    DocumentError,
+    format_toml,
+    parse_toml,
+)
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.orbits.contacts.access_profile import AccessProfile
 from protocols.errors import InputError
@@ -53,15 +55,12 @@ def read_access(name: str, folder: Path = Path()) -> AccessProfile:
         advice = f"give {BUNDLED}, or a file that `meshsim validate --fit` wrote"
         raise InputError("bad-access", f"there is no access profile {str(path)!r}: {advice}")
     try:
-        values = tomllib.loads(read_user_settings(path))
-        keys = AccessProfile.__struct_fields__
-        for key in values:
-            check_key(key, keys)
-        if not values:
-            raise ValueError("it has no keys, such as floor_ms")
-        return msgspec.convert(values, AccessProfile)
-    except (ValueError, msgspec.ValidationError) as error:
-        raise InputError("bad-access", f"{path} is not a valid access profile: {error}") from None
+        document = parse_toml(read_user_settings(path), str(path))
+        if not document.data:
+            raise DocumentError(f"{path}: it has no keys, such as floor_ms")
+        return document.convert(AccessProfile)
+    except DocumentError as error:
+        raise InputError("bad-access", str(error)) from None
 
 
 def credits_of(name: str | None) -> list[str]:
@@ -74,15 +73,14 @@ def format_access(profile: AccessProfile, origin: Iterable[str]) -> str:
 
     Groups of keys that are all 0 are left out.
     """
-    lines = ["# An access profile for --access: what a round trip takes beyond its light time."]
-    lines += map(for_comment, origin)
+    title = "An access profile for --access: what a round trip takes beyond its light time."
+    parts = [format_toml({}, [title, *origin])]
     groups: list[dict[str, float]] = []
     for key, value in msgspec.structs.asdict(profile).items():
         if key in _COMMENTS:
             groups.append({})
-        groups[-1][key] = value
+        groups[-1][key] = float(value)
     for comment, group in zip(_COMMENTS.values(), groups, strict=True):
         if any(group.values()) or "floor_ms" in group:
-            lines += ["", f"# {comment}"]
-            lines += (f"{key} = {float(value)!r}" for key, value in group.items())
-    return "\n".join(lines) + "\n"
+            parts.append(format_toml(group, [comment]))
+    return "\n".join(parts)

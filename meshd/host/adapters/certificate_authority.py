@@ -9,6 +9,9 @@ from pathlib import Path
 
 import msgspec
 
+from meshd.base.intake.documents import (
+    format_toml,
+)
 from meshd.core.trust.certificates import seal
 from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
@@ -94,9 +97,8 @@ class CertificateAuthority:
         except OSError as error:
             raise unwritable_error(folder, error) from None
         authority = cls(folder, identity, IssuedCertificates(name))
-        lines = ["[[operator]]", f"id = {_quoted(identity.node_id)}", f"name = {_quoted(name)}"]
-        lines.append(f"satellites = [{', '.join(map(_quoted, satellites))}]")
-        write_atomically(folder / CARD, "\n".join([*lines, ""]).encode(), 0o644)
+        card = {"id": identity.node_id, "name": name, "satellites": satellites}
+        write_atomically(folder / CARD, format_toml({"operator": [card]}).encode(), 0o644)
         authority._keep(authority.book)
         return authority
 
@@ -257,7 +259,3 @@ def check_claims(site: str, roles: tuple[str, ...]) -> None:
     except msgspec.ValidationError as error:
         message = f"--site or --role is too long, or there are too many roles: {error}"
         raise InputError("usage", message) from None
-
-
-def _quoted(text: str) -> str:
-    return msgspec.json.encode(text).decode()  # a JSON string is also a valid TOML basic string

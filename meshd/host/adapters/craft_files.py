@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import json
-import re
-import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
-from meshd.base.escaping import for_comment
-from meshd.base.names import check_key
+from meshd.base.intake.documents import (
+    DocumentError,
+    format_toml,
+    parse_toml,
+)
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.scheduler.power.spacecraft import Spacecraft, is_craft_file, spacecraft_named
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
@@ -46,29 +46,19 @@ def read_craft_file(name: str, folder: Path = Path()) -> SpacecraftTable:
     if not path.exists():
         advice = "correct the path, or set craft to a built-in spacecraft or to none"
         raise InputError("unknown-craft", f"there is no spacecraft file {path}: {advice}")
-    fields = msgspec.structs.fields(SpacecraftTable)
-    keys = [field.name for field in fields]
     try:
-        values = tomllib.loads(read_user_settings(path))
-        for key, value in values.items():
-            if isinstance(value, dict):
-                raise ValueError(f"it has the table [{key}]: write all keys at the top level")
-            check_key(key, keys)
-        if missing := [each.name for each in fields if each.required and each.name not in values]:
-            raise ValueError(f"it lacks {', '.join(missing)}")
+        document = parse_toml(read_user_settings(path), str(path))
+        document.data.setdefault("name", path.stem[:64])
         if name.endswith(":cone"):
-            values["shadow"] = "cone"
-        return msgspec.convert({"name": path.stem[:64]} | values, SpacecraftTable)
-    except ValueError as error:
-        problem = re.sub(r"(.*) - at `\$\.(\w+)`", r"\2: \1", str(error))
-        raise InputError("bad-craft", f"{path} is not a valid spacecraft: {problem}") from None
+            document.data["shadow"] = "cone"
+        return document.convert(SpacecraftTable)
+    except DocumentError as error:
+        raise InputError("bad-craft", str(error)) from None
 
 
 def format_craft(table: SpacecraftTable, origin: Iterable[str]) -> str:
     """Return a spacecraft as TOML, below comment lines that say where it comes from."""
-    lines = ["# A spacecraft for --craft, and for node.craft in a scenario."]
-    lines += map(for_comment, origin)
-    for key, value in msgspec.structs.asdict(table).items():
-        if value:  # zero is the default wherever it is allowed
-            lines.append(f"{key} = {json.dumps(value, ensure_ascii=False)}")
-    return "\n".join(lines) + "\n"
+    title = "A spacecraft for --craft, and for node.craft in a scenario."
+    # Zero is the default wherever it is allowed.
+    values = {key: value for key, value in msgspec.structs.asdict(table).items() if value}
+    return format_toml(values, [title, *origin])

@@ -6,13 +6,17 @@ import base64
 import binascii
 import os
 import stat
-import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 import msgspec
 
+from meshd.base.intake.documents import (
+    DocumentError,
+    parse_toml,
+)
+from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.core.trust.certificates import renews
 from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
 from meshd.host.adapters.address import parse_node_id
@@ -70,9 +74,9 @@ def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
             message = f"{path} names no operator, so the mesh would be open to all"
             raise InputError("bad-trust", f"{message}; meshd operator init writes such a file")
         for entry in file.operator:
-            node = _node_id(entry.id, path)
+            node = parse_node_id(entry.id)
             operators[node] = Operator(node, entry.name, entry.satellites)
-        allow |= dict.fromkeys(_node_id(node, path) for node in file.allow)
+        allow |= dict.fromkeys(map(parse_node_id, file.allow))
     if len(operators) > OPERATORS_MAX:
         message = (
             f"the trust files name {len(operators)} operators; at most {OPERATORS_MAX} are allowed"
@@ -83,16 +87,22 @@ def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
 
 def _parse_file(path: str, text: str) -> _TrustFile:
     try:
-        return msgspec.convert(tomllib.loads(text), _TrustFile)
-    except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
-        raise InputError("bad-trust", f"{path}: {error}") from None
+        document = parse_toml(text, path)
+        file = document.convert(_TrustFile)
+        document.check(_id_faults(file))
+    except DocumentError as error:
+        raise InputError("bad-trust", str(error)) from None
+    return file
 
 
-def _node_id(node: str, path: str) -> NodeId:
-    try:
-        return parse_node_id(node)
-    except InputError as error:
-        raise InputError("bad-trust", f"{path}: {error.message}") from None
+def _id_faults(file: _TrustFile) -> Iterator[KeyFault]:
+    ids: dict[KeyPath, str] = {("allow", index): node for index, node in enumerate(file.allow)}
+    ids |= {("operator", index, "id"): each.id for index, each in enumerate(file.operator)}
+    for place, node in ids.items():
+        try:
+            parse_node_id(node)
+        except InputError as error:
+            yield KeyFault(place, error.message)
 
 
 def read_certificate(path: Path) -> SignedCertificate:

@@ -18,9 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import tomlkit
 import trio
 
+from meshd.base.intake.documents import (
+    edit_toml,
+)
 from meshd.host.adapters.atomic_file import fsync_path, write_atomically
 from meshd.host.adapters.clock import system_time_text
 from meshd.host.adapters.home_lock import HomeLock
@@ -200,9 +202,8 @@ def _move_settings(staging: Path, old_homes: list[str], home: Path) -> None:
     except MeshError:  # A typo must not block the restore. `meshd up` reports it.
         return
     if changes := {key: moved(value) for key, value in settings.items() if moved(value) != value}:
-        document = tomlkit.loads(read_user_settings(staging / FILE))
-        document.update(changes)
-        (staging / FILE).write_bytes(tomlkit.dumps(document).encode())
+        text = edit_toml(read_user_settings(staging / FILE), changes)
+        (staging / FILE).write_bytes(text.encode())
 
 
 def _is_another_node(home: Path, node: str) -> bool:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import configparser
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
+from meshd.base.intake.documents import (
+    parse_toml,
+)
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.errors import InputError
 
@@ -141,7 +143,7 @@ def _uv_tables(environ: Mapping[str, str], folder: Path) -> Iterator[dict[str, A
         files = [Path(environ["UV_CONFIG_FILE"])]
     for file in files:
         with suppress(InputError, ValueError, AttributeError, TypeError):  # uv reports faults.
-            table = tomllib.loads(read_user_settings(file))
+            table = parse_toml(read_user_settings(file)).data
             if file.name == "pyproject.toml":
                 table = table.get("tool", {}).get("uv", {})
             yield table | table.get("pip", {})

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
-import tomllib
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
+import msgspec
 from packaging.specifiers import InvalidSpecifier, SpecifierSet
 
-from meshd.base.names import check_key
+from meshd.base.intake.documents import (
+    DocumentError,
+    parse_toml,
+)
+from meshd.base.intake.key_faults import KeyFault
 from protocols.errors import InputError
-
-_KEYS = ("dependencies", "requires-python", "tool")
-"""The keys that a header may have."""
 
 _PATCHES = range(50)
 """The patch releases that are tried to decide whether a minor version satisfies a requirement."""
@@ -31,6 +32,12 @@ class ScriptHeader(NamedTuple):
         return sum(f"{version}.{patch}" in allowed for patch in _PATCHES) / len(_PATCHES)
 
 
+class _HeaderKeys(msgspec.Struct, forbid_unknown_fields=True, rename="kebab"):
+    dependencies: tuple[str, ...] = ()
+    requires_python: str = ""
+    tool: Any = None
+
+
 def parse_header(source: str, name: str) -> ScriptHeader:
     """Return the metadata in a script's source, which is empty if it has no header.
 
@@ -38,10 +45,12 @@ def parse_header(source: str, name: str) -> ScriptHeader:
         InputError: "bad-script" if the header is invalid or has settings that would be ignored.
     """
     try:
-        return _checked(tomllib.loads(_header_text(source)))
-    except InvalidSpecifier as error:
-        message = f"{name}: requires-python must be like '>=3.11': {error}"
-        raise InputError("bad-script", message) from None
+        document = parse_toml(_header_text(source), name)
+        keys = document.convert(_HeaderKeys)
+        document.check(_faults(keys))
+        return ScriptHeader(list(keys.dependencies), str(SpecifierSet(keys.requires_python)))
+    except DocumentError as error:
+        raise InputError("bad-script", str(error)) from None
     except ValueError as error:
         raise InputError("bad-script", f"{name}: the script's header is invalid: {error}") from None
 
@@ -69,19 +78,14 @@ def _header_text(source: str) -> str:
     return "\n" * first + "\n".join(line[2:] for line in lines[first:end])
 
 
-def _checked(table: dict[str, object]) -> ScriptHeader:
-    for key in table:
-        check_key(key, _KEYS)
-    tool = table.get("tool")
-    if isinstance(tool, dict) and tool.get("uv"):
-        raise ValueError(
+def _faults(keys: _HeaderKeys) -> Iterator[KeyFault]:
+    if isinstance(keys.tool, dict) and keys.tool.get("uv"):
+        message = (
             "[tool.uv] is not supported; put indexes and other settings in a uv.toml in the "
             "working directory, and write a source as a dependency 'NAME @ URL'"
         )
-    dependencies = table.get("dependencies", [])
-    if not isinstance(dependencies, list) or not all(type(each) is str for each in dependencies):
-        raise ValueError("'dependencies' must be a list of strings")
-    requires_python = table.get("requires-python", "")
-    if not isinstance(requires_python, str):
-        raise ValueError("'requires-python' must be a string such as '>=3.11'")
-    return ScriptHeader(dependencies, str(SpecifierSet(requires_python)))
+        yield KeyFault(("tool", "uv"), message)
+    try:
+        SpecifierSet(keys.requires_python)
+    except InvalidSpecifier as error:
+        yield KeyFault(("requires-python",), f"requires-python must be like '>=3.11': {error}")

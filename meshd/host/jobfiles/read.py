@@ -10,13 +10,17 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache
+from itertools import takewhile
 from pathlib import Path
-from typing import Any, Literal, TypeVar, get_args, get_origin
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
+from meshd.base.intake.documents import (
+    ParsedDocument,
+)
+from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.jobfiles.named_files import (
@@ -26,7 +30,7 @@ from meshd.host.jobfiles.named_files import (
     fits_file_list,
     skipped_inputs,
 )
-from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, JobDocument, Place, parse_job_document
+from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, parse_job_document
 from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
 from meshd.host.jobfiles.region import region_faults, region_warnings
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
@@ -42,9 +46,6 @@ from protocols.bounds import (
 )
 from protocols.errors import InputError
 from protocols.reservations import reserving
-
-FAULTS_MAX = 50
-"""Maximum number of errors listed for one job file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,15 +74,6 @@ class ParsedJob:
         return region_warnings(self.job.placement, self.folder)
 
 
-@dataclass(frozen=True, slots=True)
-class DocumentFault:
-    """One error in a job file: the path of the offending key, a message and an error code."""
-
-    place: Place
-    message: str
-    code: str = "bad-job-file"
-
-
 def read_job(path: Path, shards: int | None = None) -> ParsedJob:
     """Read and validate a job file and the files that it names.
 
@@ -99,11 +91,11 @@ def read_job(path: Path, shards: int | None = None) -> ParsedJob:
         raise InputError("bad-job-file", message)
     if shards is not None and isinstance(document.data, dict):
         document.data["shards"] = shards
-        document.lines.pop(("shards",), None)
+        document.lines.pop("shards", None)
     return check_job(document, path.parent, str(path), name)
 
 
-def check_job(document: JobDocument, folder: Path, source: str, name: str) -> ParsedJob:
+def check_job(document: ParsedDocument, folder: Path, source: str, name: str) -> ParsedJob:
     """Validate a parsed job document and return the job.
 
     Args:
@@ -121,19 +113,21 @@ def check_job(document: JobDocument, folder: Path, source: str, name: str) -> Pa
     job = None
     patterns: tuple[str, ...] = ()
     if isinstance(data, dict):
-        known = {fault.place for fault in faults}
+        while more := shape_faults(_without(data, _keys_of(faults)), Job):
+            faults += more  # A wrong item hides that its table has too many.
+        known = _keys_of(faults)
         job = msgspec.convert(_without(data, known), Job)
         patterns = tuple(name for work in job.works.values() for name in work.input_names)
         stages = {
             key: _completed(stage, data["stages"][key], folder) for key, stage in job.stages.items()
         }
         job = replace(_completed(job, data, folder), stages=stages)
-        more = _job_faults(job, data, folder, known)
+        more = list(_job_faults(job, data, folder, known))
         faults += [fault for fault in more if fault.place not in known]
     if faults or job is None:
-        codes = {fault.code for fault in faults}
+        codes = {fault.code or "bad-job-file" for fault in faults}
         code = codes.pop() if len(codes) == 1 else "bad-job-file"
-        raise InputError(code, _report(faults, document, source))
+        raise InputError(code, ParsedDocument(data, document.lines, source).report(faults))
     return ParsedJob(replace(job, name=job.name or name), folder, patterns)
 
 
@@ -158,98 +152,15 @@ def _completed(work: _Work, keys: Mapping[str, Any], folder: Path) -> _Work:
     return replace(work, kind=kind, model=work.model or work.wasm, inputs=inputs, files=files)
 
 
-def _report(faults: list[DocumentFault], document: JobDocument, source: str) -> str:
-    """Format the errors one per line, in the order in which they occur in the file."""
-    placed = [(document.line(fault.place) or 0, fault.message) for fault in faults]
-    placed.sort(key=lambda row: row[0])  # those without a line come first
-    lines = [
-        f"{source}, line {line}: {message}" if line else f"{source}: {message}"
-        for line, message in placed[:FAULTS_MAX]
-    ]
-    more = [f"and {len(placed) - FAULTS_MAX} more"] if len(placed) > FAULTS_MAX else []
-    return "\n".join([*lines, *more])
+def _keys_of(faults: list[KeyFault]) -> set[KeyPath]:
+    """Return the paths of the keys that have faults. A wrong item counts against its whole list."""
+    places = (fault.place for fault in faults)
+    return {(key, *takewhile(lambda step: isinstance(step, str), rest)) for key, *rest in places}
 
 
-# --- keys and their types -------------------------------------------------------------------------
-
-
-def shape_faults(data: Any, kind: type[msgspec.Struct], place: Place = ()) -> list[DocumentFault]:
-    """Return every unknown key and invalid value that prevents converting `data` to `kind`."""
-    if not isinstance(data, dict):
-        return [DocumentFault(place, f"expected keys and values, got {_type_name(data)}")]
-    fields = _fields_of(kind)
-    faults = []
-    for key in data:
-        if key not in fields:
-            hint = did_you_mean(str(key), fields)
-            message = f"unknown key {_dotted((*place, key))!r}{hint}"
-            faults.append(DocumentFault((*place, key), message))
-    for name, field in fields.items():
-        if name in data:
-            faults += _value_faults(data[name], field.type, (*place, name))
-    return faults
-
-
-@cache
-def _fields_of(kind: type[msgspec.Struct]) -> dict[str, msgspec.structs.FieldInfo]:
-    """Return the fields of a record by name. msgspec evaluates all annotations on each call."""
-    return {field.name: field for field in msgspec.structs.fields(kind)}
-
-
-def _value_faults(value: Any, kind: Any, place: Place) -> Iterator[DocumentFault]:
-    record = _record_in(kind)
-    if record is not None and get_origin(kind) is dict:
-        if isinstance(value, dict):
-            for key, item in value.items():
-                yield from shape_faults(item, record, (*place, key))
-            return
-    elif record is not None and isinstance(value, str) and str in get_args(kind):
-        return
-    elif record is not None and value is not None:
-        yield from shape_faults(value, record, place)
-        return
-    choices = get_args(kind) if get_origin(kind) is Literal else ()
-    if choices and value not in choices:
-        known = ", ".join(repr(choice) for choice in choices if choice != "")
-        yield DocumentFault(place, f"{_dotted(place)}: {value!r} is not one of {known}")
-        return
-    try:
-        msgspec.convert(value, kind)
-    except msgspec.ValidationError as error:
-        if isinstance(value, str) and (description := _description(kind)):
-            yield DocumentFault(place, f"{_dotted(place)}: {value!r} is not {description}")
-            return
-        reason, _, inner = str(error).removesuffix(" - at `$`").partition(" - at `$")
-        reason = reason[:1].lower() + reason[1:]
-        yield DocumentFault(place, f"{_dotted(place)}{inner.rstrip('`')}: {reason}")
-
-
-def _record_in(kind: Any) -> type[msgspec.Struct] | None:
-    """Return the struct type in a field's annotation (bare, optional or in a dict), or None."""
-    for part in (kind, *get_args(kind)):
-        if isinstance(part, type) and issubclass(part, msgspec.Struct):
-            return part
-    return None
-
-
-def _description(kind: Any) -> str:
-    """Return the description of a string type, which errors show in place of its regex, or ""."""
-    parts = (part for each in (kind, *get_args(kind)) for part in getattr(each, "__metadata__", ()))
-    metas = (part for part in parts if isinstance(part, msgspec.Meta))
-    return next((meta.description for meta in metas if meta.description), "")
-
-
-def _type_name(value: Any) -> str:
-    if isinstance(value, list):
-        return "a list"
-    return "nothing" if value is None else f"{type(value).__name__} {str(value)[:40]!r}"
-
-
-def _dotted(place: Place) -> str:
-    return ".".join(map(str, place))
-
-
-def _without(data: dict[str, Any], places: Container[Place], place: Place = ()) -> dict[str, Any]:
+def _without(
+    data: dict[str, Any], places: Container[KeyPath], place: KeyPath = ()
+) -> dict[str, Any]:
     """Return a copy of the nested dict `data` without the keys whose paths are in `places`."""
     return {
         key: _without(value, places, (*place, key)) if isinstance(value, dict) else value
@@ -262,8 +173,8 @@ def _without(data: dict[str, Any], places: Container[Place], place: Place = ()) 
 
 
 def _job_faults(
-    job: Job, data: dict[str, Any], folder: Path, known: Container[Place]
-) -> Iterator[DocumentFault]:
+    job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath]
+) -> Iterator[KeyFault]:
     """Yield the errors in a job's stages, settings, files and region.
 
     `known` holds the paths of keys that were already reported and have been removed from `job`.
@@ -272,20 +183,20 @@ def _job_faults(
         for key in data:
             if key in WorkSpec.__struct_fields__:
                 message = f"{key!r} belongs to a stage: this job has stages, so move it into one"
-                yield DocumentFault((key,), message)
+                yield KeyFault((key,), message)
         if not job.stages:
-            yield DocumentFault(("stages",), "there is no stage to run")
+            yield KeyFault(("stages",), "there is no stage to run")
         yield from stage_faults(job.stages)
     yield from _python_faults(data)
-    yield from (DocumentFault((key,), message) for key, message in _output_faults(job, data))
+    yield from (KeyFault((key,), message) for key, message in _output_faults(job, data))
     counts = shard_counts(job)
     for name, work in job.works.items():
-        place: Place = ("stages", name) if job.stages else ()
+        place: KeyPath = ("stages", name) if job.stages else ()
         for key, file in _named_files(work):
             if not (folder / file).is_file():
                 reason = _absence(folder / file, key)
                 message = f"cannot read the {key.rstrip('s')} {folder / file}: {reason}"
-                yield DocumentFault((*place, key), message, "missing-file")
+                yield KeyFault((*place, key), message, "missing-file")
         faults = [*_file_faults(work, folder)]
         if work.limits.checkpoint_s and job.verify != "none":
             message = f"limits.checkpoint_s: cannot be combined with verify = {job.verify!r}"
@@ -300,9 +211,9 @@ def _job_faults(
             )
             # A stage in a dependency cycle has no shard count.
             faults += content_faults(work, folder, counts.get(name, 1))
-        yield from (DocumentFault((*place, key), message) for key, message in faults)
+        yield from (KeyFault((*place, key), message) for key, message in faults)
     for keys, message in region_faults(job.placement, folder):
-        yield DocumentFault(("placement", "region", *keys), message)
+        yield KeyFault(("placement", "region", *keys), message)
 
 
 def _output_faults(job: Job, keys: Container[str]) -> Iterator[tuple[str, str]]:
@@ -315,12 +226,12 @@ def _output_faults(job: Job, keys: Container[str]) -> Iterator[tuple[str, str]]:
         yield "speculate", f"speculate: cannot be combined with verify = {job.verify!r}"
 
 
-def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
+def _python_faults(data: dict[str, Any]) -> Iterator[KeyFault]:
     """Yield an error for each key that only a `Job` in a Python program can have."""
     for key in ("function", "items", "requirements"):
         if key in data:
             message = f"{key!r} is only for a Job in Python; run a script with `meshd run SCRIPT`"
-            yield DocumentFault((key,), message)
+            yield KeyFault((key,), message)
 
 
 def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
@@ -469,7 +380,7 @@ def _stage_shard_counts(stages: Mapping[str, Stage], order: list[str]) -> dict[s
     return counts
 
 
-def stage_faults(stages: Mapping[str, Stage]) -> Iterator[DocumentFault]:
+def stage_faults(stages: Mapping[str, Stage]) -> Iterator[KeyFault]:
     """Yield the errors between stages: bad dependencies, cycles and mismatched shard counts."""
     for name, stage in stages.items():
         place = ("stages", name, "after")
@@ -477,24 +388,24 @@ def stage_faults(stages: Mapping[str, Stage]) -> Iterator[DocumentFault]:
             if before not in stages:
                 hint = did_you_mean(before, [other for other in stages if other != name])
                 message = f"stage {name!r} waits for {before!r}, which does not exist{hint}"
-                yield DocumentFault(place, message)
+                yield KeyFault(place, message)
         if len(set(stage.after)) < len(stage.after):
-            yield DocumentFault(place, f"stage {name!r} lists the same stage twice in 'after'")
+            yield KeyFault(place, f"stage {name!r} lists the same stage twice in 'after'")
     if len(stages) > STAGES_MAX:
-        yield DocumentFault(("stages",), f"there are {len(stages)} stages; at most {STAGES_MAX}")
+        yield KeyFault(("stages",), f"there are {len(stages)} stages; at most {STAGES_MAX}")
         return
     order, cycle = topological_order(stages)
     if cycle:
         path = " -> ".join(reversed(cycle))
-        yield DocumentFault(("stages", cycle[0], "after"), f"stages wait for each other: {path}")
+        yield KeyFault(("stages", cycle[0], "after"), f"stages wait for each other: {path}")
         return
     counts = _stage_shard_counts(stages, order)
     for name in order:
         for message in _takes_faults(name, stages[name], counts):
-            yield DocumentFault(("stages", name, "takes"), message)
+            yield KeyFault(("stages", name, "takes"), message)
     if sum(counts.values()) > SHARDS_MAX:
         message = f"the stages have {sum(counts.values())} shards; a job has at most {SHARDS_MAX}"
-        yield DocumentFault(("stages",), message)
+        yield KeyFault(("stages",), message)
 
 
 def _takes_faults(name: str, stage: Stage, counts: dict[str, int]) -> Iterator[str]:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import re
-import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -12,12 +10,17 @@ from datetime import date
 from itertools import groupby
 from typing import Any, Literal, TypeAlias
 
+from meshd.base.intake.documents import (
+    DocumentError,
+    format_toml,
+    parse_toml,
+)
+from meshd.base.intake.key_faults import KeyFault
 from meshd.base.names import did_you_mean
 from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.places import point_of
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.errors import InputError, MeshError
-from sim.scenario.files import key_lines_of, line_of
 
 Origin: TypeAlias = Literal["filed", "reported", "ours", "yours"]
 
@@ -183,32 +186,34 @@ def parse_assumptions(text: str, file: str) -> dict[str, Assumption]:
         InputError: "bad-assumptions" for invalid TOML, an unknown key or an invalid value.
     """
     try:
-        data = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise InputError("bad-assumptions", f"{file}: not TOML: {error}") from None
-    lines = key_lines_of(text)
-    assumptions = dict(DEFAULTS)
-    seen: set[str] = set()
+        document = parse_toml(text, file, is_terse=True)
+        document.check(_faults(document.data))
+    except DocumentError as error:
+        raise InputError("bad-assumptions", str(error)) from None
+    return DEFAULTS | {key: _changed(key, value) for key, value in _entries(document.data)}
+
+
+def _faults(data: dict[str, Any]) -> Iterator[KeyFault]:
+    given: dict[str, Any] = {}
     for key, value in _entries(data):
-        line = line_of(lines, key)
-        where = f"{file}:{line}" if line else file
-        if key in seen:  # TOML tells the quoted key "sky.date" from date in [sky].
-            raise InputError("bad-assumptions", f"{where}: {key} is set twice")
-        seen.add(key)
-        assumptions = with_value(assumptions, key, value, where)
-    throttle_k = float(assumptions["radiator.throttle_k"].value)
-    if throttle_k >= float(assumptions["radiator.limit_k"].value):
-        message = f"{file}: radiator.throttle_k must be below radiator.limit_k"
-        raise InputError("bad-assumptions", message)
-    return assumptions
+        if key in given:  # TOML tells the quoted key "sky.date" from date in [sky].
+            yield KeyFault((key,), f"{key} is set twice")
+        elif fault := _fault(key, value):
+            yield KeyFault((key,), fault)
+        given[key] = value
+    keys = ("radiator.throttle_k", "radiator.limit_k")
+    throttle_k, limit_k = (given.get(key, DEFAULTS[key].value) for key in keys)
+    if not any(map(_fault, keys, (throttle_k, limit_k))) and throttle_k >= limit_k:
+        yield KeyFault((next(key for key in keys if key in given),), " must be below ".join(keys))
 
 
 def _entries(data: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     for table, values in data.items():
         if isinstance(values, dict) and (values or table in _ROWS):
-            yield from ((f"{table}.{name}", value) for name, value in values.items())
+            for name, value in values.items():  # TOML has dates without quotes.
+                yield f"{table}.{name}", value.isoformat() if type(value) is date else value
         else:
-            yield table, values
+            yield table, values.isoformat() if type(values) is date else values
 
 
 def with_value(
@@ -217,23 +222,30 @@ def with_value(
     """Return the assumptions with one value changed, which is then marked as "yours".
 
     Args:
-        where: The file and line, or the option, that an error message names.
+        where: The option that an error message names.
 
     Raises:
         InputError: "bad-assumptions" for an unknown key or an invalid value.
     """
-    if key not in DEFAULTS:
-        same_name = [each for each in DEFAULTS if each.endswith("." + key.rpartition(".")[2])]
-        hint = did_you_mean(key, same_name or DEFAULTS)
-        message = f"{where}: unknown key {key!r}{hint}; --show-assumptions lists all keys"
-        raise InputError("bad-assumptions", message)
+    if fault := _fault(key, value):
+        raise InputError("bad-assumptions", f"{where}: {fault}")
+    return {**assumptions, key: _changed(key, value)}
+
+
+def _changed(key: str, value: Any) -> Assumption:
     default = DEFAULTS[key]
-    if type(value) is date:  # TOML has dates without quotes.
-        value = value.isoformat()
-    if problem := _problem_with(default, value):
-        raise InputError("bad-assumptions", f"{where}: {key} {problem}")
-    changed = default if value == default.value else replace(default, value=value, origin="yours")
-    return {**assumptions, key: changed}
+    return default if value == default.value else replace(default, value=value, origin="yours")
+
+
+def _fault(key: str, value: Any) -> str:
+    """Return the message for an unknown key or an invalid value, or "" if both are valid."""
+    if key not in DEFAULTS:
+        name = key.rpartition(".")[2]
+        homes = " or ".join(f"[{table}]" for table in _ROWS if f"{table}.{name}" in DEFAULTS)
+        hint = f"; it belongs in {homes}" if homes else did_you_mean(key, DEFAULTS)
+        return f"unknown key {key!r}{hint}; --show-assumptions lists all keys"
+    problem = _problem_with(DEFAULTS[key], value)
+    return problem and f"{key} {problem}"
 
 
 def _problem_with(default: Assumption, value: Any) -> str:
@@ -261,14 +273,11 @@ def _problem_with(default: Assumption, value: Any) -> str:
 
 def assumptions_toml(assumptions: Mapping[str, Assumption]) -> str:
     """Write the assumptions as a TOML file that `parse_assumptions` reads, with their origins."""
-    lines = ["# Assumptions for `meshsim fleet --assumptions FILE`. Any key may be left out."]
-    lines += [f"# {origin}: {meaning}" for origin, meaning in ORIGINS.items()]
+    title = "Assumptions for `meshsim fleet --assumptions FILE`. Any key may be left out."
+    text = format_toml({}, [title, *(f"{name}: {meaning}" for name, meaning in ORIGINS.items())])
     for table, group in groupby(assumptions.values(), lambda each: each.key.partition(".")[0]):
-        lines += ["", f"[{table}]"]
+        text += "\n" + format_toml({table: {}})
         for each in group:
-            value = json.dumps(each.value, ensure_ascii=False)
-            lines += [
-                f"# {each.meaning} [{each.origin}]",
-                f"{each.key.partition('.')[2]} = {value}",
-            ]
-    return "\n".join(lines) + "\n"
+            comment = f"{each.meaning} [{each.origin}]"
+            text += format_toml({each.key.partition(".")[2]: each.value}, [comment])
+    return text

@@ -39,7 +39,7 @@ def test_header_of_the_specification_is_read() -> None:
         ("# ///\n", "", "up to a line"),
         ("# /// script", "#/// script", "line 2"),
         ('"rich",', "rich,", "line 6"),
-        ('"rich"', "3", "list of strings"),
+        ('"rich"', "3", "line 6: dependencies.1.: expected `str`"),
         (">=3.11", "3.11", "requires-python"),
         ("#\n", "# [tool.uv]\n# no-index = true\n", "uv.toml"),
         ("import requests", "\n# /// script\n# ///", "second header"),

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.cli.job_run import container_keys
 from meshd.host.jobfiles.build import build
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
 from meshd.scheduler.jobs.coordinator.offers import options_of
@@ -22,7 +22,7 @@ from tests.host.images.image_builder import Image, file, layer, write_archive
 
 def spec_of(folder: Path, **keys: Any) -> JobSpec:
     write_archive(folder / "app.tar", Image([layer(file("a"))], {}))
-    job = build(check_job(JobDocument(keys, {}), folder, "the job", "job"))
+    job = build(check_job(ParsedDocument(keys), folder, "the job", "job"))
     return msgspec.convert(job.spec, JobSpec)
 
 

@@ -8,16 +8,16 @@ import numpy as np
 import onnx
 import pytest
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.host.adapters.folder_archive import list_entries, unpack
 from meshd.host.jobfiles.build import build
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.schema import Job, Stage
 from protocols.errors import InputError
 
 
 def parsed(folder, **keys):
-    return check_job(JobDocument(Job(**keys).to_document(), {}), folder, "the job", "job")
+    return check_job(ParsedDocument(Job(**keys).to_document()), folder, "the job", "job")
 
 
 def inputs_of(built):
@@ -112,11 +112,11 @@ def test_what_would_be_ignored_gets_a_warning(tmp_path, keys, warning):
 def test_a_wildcard_that_reorders_the_inputs_of_a_stage_gets_a_warning(tmp_path):
     join = {"command": ["sh", "-c", "cat in/*"], "after": ["map"], "takes": "all"}
     keys = {"stages": {"map": {"command": ["echo"], "shards": 11}, "join": join}}
-    (line,) = check_job(JobDocument(keys, {}), tmp_path, "the job", "job").warnings
+    (line,) = check_job(ParsedDocument(keys), tmp_path, "the job", "job").warnings
     assert "in/10 before in/2" in line
 
 
 def test_an_argument_that_is_not_utf_8_is_refused(tmp_path):
     with pytest.raises(InputError, match="not valid UTF-8"):
-        document = JobDocument({"command": ["cat", os.fsdecode(b"\xe9")]}, {})
+        document = ParsedDocument({"command": ["cat", os.fsdecode(b"\xe9")]})
         check_job(document, tmp_path, "the job", "job")

@@ -204,7 +204,7 @@ def test_contradictory_settings_are_reported(folder: Path, text: str, message: s
     [
         (
             'kind = "wasmm"\nmodel = "count.wasm"',
-            "line 1: kind: 'wasmm' is not one of 'onnx', 'wasm', 'command'",
+            "line 1: kind: 'wasmm' is not one of 'onnx', 'wasm', 'command'; did you mean wasm?",
         ),
         (
             'kind = "wasm"\nmodel = "count.wasm"\nverify = "vote:4"',

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.host.jobfiles import published
 from meshd.host.jobfiles.build import BuiltJob, build
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.published import HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
@@ -20,7 +20,7 @@ FILTER = {"command": ["cat"], "published": "camera/*"}
 
 
 def built(keys: dict) -> BuiltJob:
-    return build(check_job(JobDocument(keys, {}), Path(), "the job", "job"), find=lambda *_: FILES)
+    return build(check_job(ParsedDocument(keys), Path(), "the job", "job"), find=lambda *_: FILES)
 
 
 def test_each_match_is_a_shard_weighted_by_its_size_and_nothing_is_uploaded():

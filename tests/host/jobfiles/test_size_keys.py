@@ -9,11 +9,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.client import Job, Limits, Stage
 from meshd.client.executor_options import worker_job
 from meshd.client.function_job import build_function_job
 from meshd.host.jobfiles import build as building
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
 from meshd.scheduler.jobs.states import JobRow, decode_job_row, encode_job_row
@@ -32,7 +32,7 @@ TRUE = {"command": ["true"]}
 
 
 def spec_of(keys: dict[str, Any], folder: Path = Path()) -> JobSpec:
-    job = building.build(check_job(JobDocument(keys, {}), folder, "the job", "job"))
+    job = building.build(check_job(ParsedDocument(keys), folder, "the job", "job"))
     return msgspec.convert(job.spec, JobSpec)
 
 
@@ -128,7 +128,7 @@ def test_the_raised_limit_of_a_large_model_reserves_nothing_more(
     monkeypatch.setattr(building, "LARGE_MODEL_BYTES", 0)
     monkeypatch.setattr(building, "MEMORY_BY_MODEL_SIZE", 1 << 20)
     (tmp_path / "a.wasm").write_bytes(b"\0asm\1\0\0\0")
-    job = check_job(JobDocument(TRUE | {"limits": declared}, {}), tmp_path, "the job", "job")
+    job = check_job(ParsedDocument(TRUE | {"limits": declared}), tmp_path, "the job", "job")
     parsed = type(job)(replace(job.job, kind="wasm", model="a.wasm"), tmp_path)
     limits = msgspec.convert(building.build(parsed).spec, JobSpec).limits
     assert (limits.memory_mb, limits.reservation_mb) == (512 + 8, reserved_mb)

@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
+from meshd.base.intake.documents import ParsedDocument
 from meshd.client.executor_options import worker_job
 from meshd.client.function_job import build_function_job
 from meshd.host.jobfiles.build import build
-from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.schema import Job, Placement
 from protocols.errors import InputError
 
 
 def checked(keys, folder):
-    return check_job(JobDocument(keys, {}), folder, "the job", "job")
+    return check_job(ParsedDocument(keys), folder, "the job", "job")
 
 
 @pytest.mark.parametrize(

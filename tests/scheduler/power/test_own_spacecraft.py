@@ -54,10 +54,10 @@ def test_a_file_describes_any_spacecraft_exactly(craft, tmp_path):
     [
         ("battery_wh", "batery_wh", "unknown key 'batery_wh'.*battery_wh"),
         ("array_w = 40.0", "", "it lacks array_w"),
-        ("array_w", "[craft]\narray_w", "write all keys at the top level"),
+        ("array_w", "[craft]\narray_w", "belong at the top level"),
         ("hot_k = 353.0", "hot_k = 80", "give both in kelvins"),
-        ("floor = 0.7", "floor = 70", "floor: Expected"),
-        ("bus_w = 6.0", "bus_w = nan", "bus_w: Expected"),
+        ("floor = 0.7", "floor = 70", "floor: expected"),
+        ("bus_w = 6.0", "bus_w = nan", "bus_w: expected"),
         ("bus_w = 6.0", "bus_w = 6.0\ncomputer_k_w = 1", "give both computer_k_w and"),
     ],
 )

@@ -219,8 +219,8 @@ def test_a_foreign_folder_is_left_alone(line: Path, tmp_path: Path):
     [
         ("link.los=1", "unknown key 'los'; did you mean loss?, at link.los"),
         ("lnk.loss=1", "unknown key 'lnk'; did you mean link?"),
-        ("link.loss=2", "at link.loss"),
-        ("link.loss=much", "expected `float`, got `str`, at link.loss"),
+        ("link.loss=2", "link.loss: expected"),
+        ("link.loss=much", "link.loss: expected `float`, got `str`"),
         ("packets[3].count=1", "'3' is not an index of this list, whose length is 1"),
         ("packets[0].cuont=1", "did you mean count"),
         ("duration=5 parsecs", "not a duration"),
