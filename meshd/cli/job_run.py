@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import sys
 from collections.abc import Callable
@@ -15,10 +14,8 @@ import typer
 
 from meshd.base.intake.documents import ParsedDocument
 from meshd.base.names import some_names
-from meshd.base.sizes import parse_mebibytes
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
-    JobId,
     Strict,
     StrictTimeout,
     Submission,
@@ -27,10 +24,19 @@ from meshd.cli.job import (
     send_job,
     wait_for_job,
 )
+from meshd.cli.job_options import (
+    Command,
+    ContainerOptions,
+    JobOptions,
+    ShardOptions,
+    Texts,
+    program_keys,
+    with_option_groups,
+)
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.job_words import followed_log
-from meshd.cli.output import Home, Json, format_count, parse_seconds
+from meshd.cli.output import Home, Json, format_count
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
@@ -39,108 +45,13 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
 from protocols import abilities
-from protocols.bounds import DEADLINE_S_MAX, SLOTS_MAX, WORK_S_MAX
+from protocols.bounds import DEADLINE_S_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.features import V4_DEADLINE_S_MAX, V4_WORK_S_MAX
-from protocols.jobspec import RETRIES, SHM_MB, Limits
-
-Texts = list[str] | None
 
 Completion = Callable[[BuiltJob], None] | None
 """A function that adds to a job what the keys of a job file cannot express."""
 
-Command = Annotated[
-    Texts,
-    typer.Argument(
-        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
-    ),
-]
-ImageOption = Annotated[
-    str | None,
-    typer.Option(
-        "--image",
-        metavar="IMAGE",
-        help="Container image to run in: an archive, an OCI layout or a registry reference. "
-        "Without a command, the image's own runs.",
-    ),
-]
-UserOption = Annotated[
-    str | None,
-    typer.Option(
-        "--user",
-        metavar="USER[:GROUP]",
-        help="Name or number of the user in the image. Default: the image's user.",
-    ),
-]
-Entrypoint = Annotated[
-    str | None,
-    typer.Option(
-        "--entrypoint",
-        metavar="PROGRAM",
-        help="Program that replaces the image's entrypoint and command, or '' for none.",
-    ),
-]
-ShmOption = Annotated[
-    str | None,
-    typer.Option(
-        "--shm-size",
-        metavar="SIZE",
-        help=f"Size of /dev/shm in the image, such as 2G. Default: {SHM_MB}M.",
-    ),
-]
-NetworkOption = Annotated[
-    str,
-    typer.Option(
-        "--network",
-        metavar="host|none",
-        help="Network of the command: the node's (host), or only a localhost of its own (none).",
-    ),
-]
-Files = Annotated[
-    Texts,
-    typer.Option(
-        "--file",
-        "-f",
-        help="File or folder to upload into the command's working directory. Can be repeated.",
-    ),
-]
-Variables = Annotated[
-    Texts,
-    typer.Option(
-        "--env",
-        "-e",
-        help="Environment variable for the command: NAME=VALUE, or NAME to pass on its local "
-        "value. Can be repeated.",
-    ),
-]
-Nodes = Annotated[
-    Texts,
-    typer.Option(
-        "--on",
-        help="Run only on this node. Repeat the option to allow several nodes. Default: any node.",
-        autocompletion=complete_node,
-    ),
-]
-Shards = Annotated[
-    int,
-    typer.Option(
-        "--shards",
-        help="Number of parallel copies (shards) to run. {shard} in an argument is replaced "
-        "by the index of the copy, counted from 0.",
-    ),
-]
-Deadline = Annotated[
-    str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
-]
-Stdin = Annotated[
-    bool,
-    typer.Option(
-        "--stdin",
-        "-i",
-        help="Read standard input to its end and send it to the command, split by lines among the "
-        "shards. Without this option, nothing is read.",
-    ),
-]
 Published = Annotated[
     str | None,
     typer.Option(
@@ -159,114 +70,17 @@ PublishedOn = Annotated[
         autocompletion=complete_node,
     ),
 ]
-KeepGoing = Annotated[
-    bool,
-    typer.Option("--keep-going", help="Let the other shards finish after a shard has failed."),
-]
-Retries = Annotated[
-    int | None,
-    typer.Option(
-        "--retries",
-        min=0,
-        max=100,
-        help=f"Number of times that a failed shard is run again. Default: {RETRIES}.",
-    ),
-]
-Memory = Annotated[
-    str | None,
-    typer.Option(
-        "--memory",
-        metavar="SIZE",
-        help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
-        f"Default: a limit of {Limits().memory_mb}, and no reservation.",
-    ),
-]
-Cores = Annotated[
-    int,
-    typer.Option(
-        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each shard occupies."
-    ),
-]
-Publish = Annotated[
-    str | None,
-    typer.Option(
-        "--publish",
-        metavar="PREFIX",
-        help="Publish the outputs under this prefix on the nodes that made them, for later jobs.",
-    ),
-]
-PublishCopies = Annotated[
-    int | None,
-    typer.Option(
-        "--publish-copies",
-        min=1,
-        max=2,
-        help="Number of nodes that hold each published output. Default: 1.",
-    ),
-]
-Speculate = Annotated[
-    bool,
-    typer.Option(
-        "--speculate",
-        help="Start a backup copy of a shard that is much slower than the others. The program must "
-        "be safe to run twice at once.",
-    ),
-]
-OutputSize = Annotated[
-    str | None,
-    typer.Option(
-        "--output-size",
-        metavar="SIZE",
-        help="Output limit of each shard, such as 100M, or a number of MiB. "
-        f"Default: {Limits().output_mb}.",
-    ),
-]
-Labels = Annotated[
-    Texts,
-    typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
-]
-Region = Annotated[
-    str | None,
-    typer.Option(
-        "--region",
-        metavar="PLACE",
-        help="Run only on nodes that are over this region: a name from meshd region catalog, a "
-        "GeoJSON file, or coordinates such as 51.5,-0.1.",
-    ),
-]
-Radius = Annotated[
-    float | None,
-    typer.Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
-]
 
 
+@with_option_groups
 def run(
     command: Command = None,
-    image: ImageOption = None,
-    user: UserOption = None,
-    entrypoint: Entrypoint = None,
-    shm_size: ShmOption = None,
-    network: NetworkOption = "host",
-    file: Files = None,
-    env: Variables = None,
-    stdin: Stdin = False,
+    *,
+    container: ContainerOptions,
+    shard: ShardOptions,
     published: Published = None,
     published_on: PublishedOn = None,
-    publish: Publish = None,
-    publish_copies: PublishCopies = None,
-    shards: Shards = 1,
-    keep_going: KeepGoing = False,
-    retries: Retries = None,
-    speculate: Speculate = False,
-    cores: Cores = 1,
-    memory: Memory = None,
-    output_size: OutputSize = None,
-    node: Nodes = None,
-    label: Labels = None,
-    region: Region = None,
-    radius_km: Radius = None,
-    deadline: Deadline = "10m",
-    name: JobId = None,
+    job: JobOptions,
     strict: Strict = False,
     strict_timeout: StrictTimeout = None,
     home: Home = None,
@@ -280,14 +94,11 @@ def run(
     Example: meshd job run --file slow.py -- python3 slow.py
     """
     _check_stray_options(command or [])
-    keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size, cores)
-    keys |= output_keys(publish, publish_copies, speculate)
-    keys |= program_keys(command, image, file)
-    keys |= container_keys(image, user, entrypoint, shm_size, network)
-    keys["placement"] = placement_keys(node, label, region, radius_km)
-    keys = _with_published(keys, published, published_on, stdin)
-    submission = Submission.from_options(name, strict, strict_timeout)
-    run_job(Client(home), keys, submission, stdin=stdin, json=json)
+    keys = shard.to_keys(job.deadline) | job.to_keys()
+    keys |= program_keys(command, container.image, shard.file) | container.to_keys()
+    keys = _with_published(keys, published, published_on, job.stdin)
+    submission = Submission.from_options(job.name, strict, strict_timeout)
+    run_job(Client(home), keys, submission, stdin=job.stdin, json=json)
 
 
 def _with_published(
@@ -298,80 +109,6 @@ def _with_published(
         raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
     kept = {key: value for key, value in keys.items() if not (pattern and key == "shards")}
     return kept | {"published": pattern or "", "published_on": nodes or []}
-
-
-def output_keys(publish: str | None, copies: int | None, speculate: bool) -> dict[str, Any]:
-    """Return the keys of a job file for the options that publish outputs or make backup copies.
-
-    Raises:
-        InputError: "usage" if there are copies without a prefix.
-    """
-    if copies is not None and publish is None:
-        raise InputError("usage", "--publish-copies needs --publish")
-    return {"publish": publish, "publish_copies": copies, "speculate": speculate or None}
-
-
-def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
-    """Return the keys of a job file for a command, its image and its files.
-
-    A program that is given as ./PROGRAM is one of the files.
-
-    Raises:
-        InputError: "usage" if there is neither a command nor an image, or the image is empty.
-    """
-    if image == "":  # An unset shell variable must not run the command on the bare node.
-        raise InputError("usage", "--image needs a path or a registry reference")
-    if not (command or image):
-        raise InputError("usage", "give a command after a double dash, or an --image")
-    words = command or []
-    own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
-    return {"command": words, "image": image or "", "files": [*(files or ()), *own]}
-
-
-def container_keys(
-    image: str | None, user: str | None, entrypoint: str | None, shm_size: str | None, network: str
-) -> dict[str, Any]:
-    """Return the keys of a job file for the options that `docker run` has too.
-
-    Raises:
-        InputError: "usage" if an option lacks its image, or "bad-size".
-    """
-    for option, value in (("--user", user), ("--entrypoint", entrypoint), ("--shm-size", shm_size)):
-        if value is not None and not image:
-            raise InputError("usage", f"{option} applies only inside an image; add --image")
-    shm_mb = None if shm_size is None else parse_mebibytes(shm_size)
-    if shm_mb and shm_mb >= 1 << 20 and str(shm_size).isdecimal():  # Docker counts bytes.
-        shm_mb = math.ceil(shm_mb / (1 << 20))
-    return {"user": user, "entrypoint": entrypoint, "shm_mb": shm_mb, "network": network}
-
-
-def job_keys(
-    env: Texts,
-    shards: int,
-    keep_going: bool,
-    retries: int | None,
-    deadline: str,
-    memory: str | None,
-    output_size: str | None,
-    cores: int = 1,
-) -> dict[str, Any]:
-    """Return the keys of a job file for these options."""
-    seconds = parse_seconds(deadline)
-    return {
-        "env": dict(map(_variable, env or ())),
-        "shards": shards,
-        "keep_going": keep_going,
-        "retries": RETRIES if retries is None else retries,
-        "deadline_s": seconds,
-        "limits": _limits(seconds, memory, output_size) | {"cores": cores},
-    }
-
-
-def placement_keys(
-    nodes: Texts, labels: Texts, region: str | None, radius_km: float | None
-) -> dict[str, Any]:
-    """Return the `placement` table of a job file for these options."""
-    return {"nodes": nodes or [], "labels": labels or [], **_region(region, radius_km)}
 
 
 def run_job(
@@ -389,7 +126,7 @@ def run_job(
 
 
 def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, Any]:
-    """Return the keys from `job_keys` with a time limit that all nodes accept, and warn of that.
+    """Return the keys of a job with a time limit that all nodes accept, and warn of that.
 
     The options give one time for the job and for its shards. A long one is often meant for a wait
     between passes, so it does not keep the job from nodes of earlier releases.
@@ -427,27 +164,6 @@ def _check_stray_options(command: list[str]) -> None:
             raise InputError("usage", f"{word} after the program's name is ambiguous; {advice}")
         if word.startswith(("-e", "-f", "--user", "--network")):
             print_warning(f"{word} is taken as an option of meshd; {advice}")
-
-
-def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict[str, float]:
-    """Return the `limits` table of a job file for these options.
-
-    Raises:
-        InputError: "bad-size" if a size cannot be read.
-    """
-    limits = {"wall_s": min(seconds, WORK_S_MAX)}
-    for key, text in (("memory_mb", memory), ("output_mb", output_size)):
-        if text is not None:
-            limits[key] = parse_mebibytes(text)
-    return limits
-
-
-def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
-    """Return the `region` key of a job file's placement for these options, if there is one."""
-    if place is None and radius_km is not None:
-        raise InputError("usage", "--radius-km needs --region")
-    radius = {} if radius_km is None else {"radius_km": radius_km}
-    return {} if place is None else {"region": {"place": place, **radius}}
 
 
 def _submit_stdin(
@@ -508,14 +224,6 @@ def _await(client: Client, job: str, *, live: bool, json: bool) -> None:
             client.post(job_path(job, "/cancel"))
             print_status(f"{job} is cancelled")
         raise
-
-
-def _variable(text: str) -> tuple[str, str]:
-    """Parse an `--env` value into a name and a value; a bare NAME takes its local value."""
-    name, has_value, value = text.partition("=")
-    if not has_value and name not in os.environ:
-        raise InputError("usage", f"--env {name}: the variable is not set; write {name}=VALUE")
-    return name, value if has_value else os.environ[name]
 
 
 def _follow(client: Client, job: str, *, live: bool) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tokenize
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -11,7 +12,13 @@ import typer
 
 from meshd.base.python_version import python_version
 from meshd.cli import job_run
-from meshd.cli.job import JobId, Submission
+from meshd.cli.job import Submission
+from meshd.cli.job_options import (
+    JobOptions,
+    ShardOptions,
+    Texts,
+    with_option_groups,
+)
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB, with_python_memory
@@ -28,11 +35,11 @@ SCRIPT_BYTES_MAX = 16 << 20
 
 Script = Annotated[Path, typer.Argument(metavar="SCRIPT", help="Python script to run.")]
 Arguments = Annotated[
-    job_run.Texts,
+    Texts,
     typer.Argument(metavar="[-- ARG...]", help="Arguments for the script, after a double dash."),
 ]
 Packages = Annotated[
-    job_run.Texts,
+    Texts,
     typer.Option("--with", help="Further requirement, or the path of a wheel. Can be repeated."),
 ]
 Version = Annotated[
@@ -54,51 +61,38 @@ Memory = Annotated[
     ),
 ]
 
-RUN_DETAILS = """\
-The dependencies in the script's header (PEP 723) are resolved here with uv, and sent to the node as
-wheels. Add the script's own modules and data with --file. Ctrl-C cancels the job.
 
-Example: meshd run analyse.py --region Tokyo -- --threshold 0.8"""
-"""The help text of `meshd run` after its first line."""
+@dataclass(frozen=True)
+class _PythonShardOptions(ShardOptions):
+    memory: Memory = None
 
 
+@with_option_groups
 def run(
     script: Script,
     arguments: Arguments = None,
     packages: Packages = None,
     python: Version = None,
-    file: job_run.Files = None,
-    env: job_run.Variables = None,
-    stdin: job_run.Stdin = False,
-    shards: job_run.Shards = 1,
-    keep_going: job_run.KeepGoing = False,
-    retries: job_run.Retries = None,
-    speculate: job_run.Speculate = False,
-    publish: job_run.Publish = None,
-    publish_copies: job_run.PublishCopies = None,
-    cores: job_run.Cores = 1,
-    memory: Memory = None,
-    output_size: job_run.OutputSize = None,
-    node: job_run.Nodes = None,
-    label: job_run.Labels = None,
-    region: job_run.Region = None,
-    radius_km: job_run.Radius = None,
-    deadline: job_run.Deadline = "10m",
-    name: JobId = None,
+    *,
+    shard: _PythonShardOptions,
+    options: JobOptions,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Run a Python script on the mesh, with the dependencies that it declares."""
+    """Run a Python script on the mesh, with the dependencies that it declares.
+
+    The dependencies in the script's header (PEP 723) are resolved here with uv, and sent to the
+    node as wheels. Add the script's own modules and data with --file. Ctrl-C cancels the job.
+
+    Example: meshd run analyse.py --region Tokyo -- --threshold 0.8
+    """
     source = _read_script(script)
     header = parse_header(_decoded(source, script), str(script))
     path = _path_in_job(script)
-    keys = job_run.job_keys(env, shards, keep_going, retries, deadline, memory, output_size, cores)
-    keys |= job_run.output_keys(publish, publish_copies, speculate)
+    keys = shard.to_keys(options.deadline) | options.to_keys()
     keys["limits"] = with_python_memory(keys["limits"])
     keys["name"] = script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
-    keys["files"] = file or []
-    keys["placement"] = job_run.placement_keys(node, label, region, radius_km)
     client = Client(home)
 
     def complete(job: BuiltJob) -> None:
@@ -107,7 +101,9 @@ def run(
         job.spec["python"] = _choose_python(client, job.spec["placement"], header, python)
         add_requirements(client, job, [*header.dependencies, *(packages or ())], warn=print_warning)
 
-    job_run.run_job(client, keys, Submission(name), stdin=stdin, json=json, complete=complete)
+    job_run.run_job(
+        client, keys, Submission(options.name), stdin=options.stdin, json=json, complete=complete
+    )
 
 
 def _read_script(script: Path) -> bytes:

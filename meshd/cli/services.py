@@ -14,14 +14,9 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_service
-from meshd.cli.job_run import (
-    Entrypoint,
-    ImageOption,
-    NetworkOption,
-    ShmOption,
-    UserOption,
-    container_keys,
-    program_keys,
+from meshd.cli.job_options import (
+    ContainerOptions,
+    with_option_groups,
 )
 from meshd.cli.output import (
     Columns,
@@ -75,6 +70,7 @@ Estimate = Annotated[
 ]
 
 
+@with_option_groups
 def run(
     name: Name,
     command: Command = None,
@@ -83,11 +79,8 @@ def run(
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
     kind: Kind = "command",
-    image: ImageOption = None,
-    user: UserOption = None,
-    entrypoint: Entrypoint = None,
-    shm_size: ShmOption = None,
-    network: NetworkOption = "host",
+    *,
+    container: ContainerOptions,
     model: Module = None,
     every: Interval = "10s",
     estimate_s: Estimate = 1.0,
@@ -106,9 +99,7 @@ def run(
         raise InputError("usage", "say where the service should run, such as --region London")
     motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
-    work |= container_keys(image, user, entrypoint, shm_size, network)
-    if image is not None:
-        work["image"] = program_keys(command, image, None)["image"]
+    work |= container.to_keys()
     if model is not None:
         work["model"] = str(model.absolute())
     client = Client(home)

@@ -10,23 +10,14 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_node
-from meshd.cli.job_run import (
-    Cores,
-    Entrypoint,
-    Files,
-    ImageOption,
-    Memory,
-    NetworkOption,
-    OutputSize,
-    Retries,
-    ShmOption,
-    UserOption,
-    Variables,
-    container_keys,
-    job_keys,
+from meshd.cli.job_options import (
+    Command,
+    ContainerOptions,
+    ShardOptions,
     program_keys,
-    with_possible_time_limit,
+    with_option_groups,
 )
+from meshd.cli.job_run import with_possible_time_limit
 from meshd.cli.output import (
     Columns,
     Home,
@@ -50,12 +41,6 @@ LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
-Command = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
-    ),
-]
 Pattern = Annotated[
     str,
     typer.Option(
@@ -111,6 +96,7 @@ After = Annotated[
 Count = Annotated[int | None, typer.Option("--count", min=1, help="Exit after this many results.")]
 
 
+@with_option_groups
 def run(
     name: Name,
     pattern: Pattern,
@@ -119,18 +105,10 @@ def run(
     existing: Existing = False,
     remove_files: RemoveFiles = False,
     replace: Replace = False,
-    image: ImageOption = None,
-    user: UserOption = None,
-    entrypoint: Entrypoint = None,
-    shm_size: ShmOption = None,
-    network: NetworkOption = "host",
+    *,
+    container: ContainerOptions,
     model: Model = None,
-    file: Files = None,
-    env: Variables = None,
-    retries: Retries = None,
-    cores: Cores = 1,
-    memory: Memory = None,
-    output_size: OutputSize = None,
+    shard: ShardOptions,
     time_limit: TimeLimit = "10m",
     home: Home = None,
     json: Json = False,
@@ -143,27 +121,19 @@ def run(
 
     Example: meshd standing run sizes --published 'images/*' --on 'sat-*' -- wc -c
     """
-    if not command and model is None and image is None:
+    if not command and model is None and container.image is None:
         raise InputError("usage", "give a command after a double dash, an --image or a --model")
-    keys = job_keys(env, 1, False, retries, time_limit, memory, output_size, cores)
-    del keys["shards"], keys["keep_going"]
-    keys |= container_keys(image, user, entrypoint, shm_size, network)
-    keys |= (
-        _model_keys(model, command, image, file) if model else program_keys(command, image, file)
-    )
+    keys = shard.to_keys(time_limit) | container.to_keys()
+    if model:
+        kind = "onnx" if model.suffix == ".onnx" else "wasm"
+        keys |= {"kind": kind, "model": str(model), "command": command or []}
+    else:
+        keys |= program_keys(command, container.image, shard.file)
     client = Client(home)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
     options = {"remove_files": remove_files, "replace": replace}
     _print_start(start_standing(client, name, job, pattern, nodes, existing, **options), json)
-
-
-def _model_keys(
-    model: Path, command: list[str] | None, image: str | None, files: list[str] | None
-) -> dict[str, Any]:
-    kind = "onnx" if model.suffix == ".onnx" else "wasm"
-    given = {"command": command or [], "image": image or "", "files": files or []}
-    return {"kind": kind, "model": str(model), **given}
 
 
 def _print_start(answer: dict[str, Any], json: bool) -> None:

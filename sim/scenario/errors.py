@@ -47,3 +47,13 @@ def at_key(where: str) -> Iterator[None]:
         raise
     except MeshError as error:
         raise ScenarioError(error.message, where) from None
+
+
+@contextmanager
+def under_key(prefix: str) -> Iterator[None]:
+    """Begin the key path of each fault in the block with `prefix`, and name it in the message."""
+    try:
+        yield
+    except ScenarioError as error:
+        errors = [ScenarioError(each.message, prefix + dotted(each.place)) for each in error.faults]
+        raise ScenarioError.from_faults([each.faults[0] for each in errors]) from None

@@ -46,7 +46,7 @@ from sim.scenario.actions import (
     Submit,
 )
 from sim.scenario.dishes import with_access
-from sim.scenario.errors import ScenarioError, at_key
+from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
@@ -56,6 +56,7 @@ from sim.scenario.schema import (
     Scenario,
     Truth,
 )
+from sim.scenario.workload import check_job
 
 EXPERIMENTS = Path(__file__).parents[1] / "experiments"
 """The folder of the experiments that are bundled with meshsim."""
@@ -116,7 +117,7 @@ class ScenarioFile:
             frames = traceback.extract_tb(error.__traceback__)
             lines = [frame.lineno for frame in frames if Path(frame.filename) == script]
             if lines:
-                in_script = ParsedDocument({}, {"": lines[-1]}, str(script), is_terse=True)
+                in_script = ParsedDocument({}, {"": lines[-1] or 0}, str(script), is_terse=True)
                 return ScenarioError.from_faults(error.faults, in_script)
         if not self.text:
             return ScenarioError.from_faults(error.faults, script_document(self.path))
@@ -367,7 +368,7 @@ def _check_action(action: Action, prefix: str) -> None:
             where = prefix + ("for" if field == "lasting" else field)
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
     if isinstance(action, Submit):
-        _check_job(action, prefix)
+        _check_submit(action, prefix)
     _check_own_keys(action, prefix)
     if isinstance(action, PublishSky) and not action.files:
         for key in ("add", "complete", "force"):
@@ -409,7 +410,7 @@ _DETERMINED_KEYS = {
 """The keys of a job that would have no effect beside each of these two, separated by spaces."""
 
 
-def _check_job(job: Submit, prefix: str) -> None:
+def _check_submit(job: Submit, prefix: str) -> None:
     """Check the combinations of a job's keys. `prefix` begins each key path."""
     is_flow = job.count is not msgspec.UNSET
     mistakes = (
@@ -420,7 +421,6 @@ def _check_job(job: Submit, prefix: str) -> None:
         ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
         ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
         ("shards", not (job.shards or job.workflow or job.published), _NO_SHARDS),
-        ("publish_copies", job.publish_copies and not job.publish, "copies need `publish`"),
         ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
     )
     for key, is_wrong, message in mistakes:
@@ -433,6 +433,8 @@ def _check_job(job: Submit, prefix: str) -> None:
         for key in keys.split() if getattr(job, origin) else ():
             if getattr(job, key) != getattr(plain, key):
                 raise ScenarioError(f"`{origin}` determines this: remove `{key}`", prefix + key)
+    with under_key(prefix):
+        check_job(job)
 
 
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:

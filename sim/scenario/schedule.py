@@ -35,7 +35,7 @@ from sim.scenario.actions import (
     TemporaryAction,
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
-from sim.scenario.errors import ScenarioError, at_key
+from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import as_names, select_nodes
@@ -281,7 +281,7 @@ def _with_workflow(job: Submit, scenario: Scenario, topology: Topology, where: s
     job = msgspec.structs.replace(
         job, workflow=str(path), cores=min(job.cores or slots, slots) or 1
     )
-    with at_key(f"{where}.workflow"):
+    with at_key(f"{where}.workflow"), under_key(f"{where}."):
         stored_job(0, job, 0, lambda data: Cid(""), NodeId)
     return job
 

@@ -9,10 +9,13 @@ from pathlib import Path
 import msgspec
 from msgspec import UNSET
 
+from meshd.base.intake.key_faults import KeyFault, shape_faults
 from meshd.core import FilePublished, StandingJobWanted
+from meshd.host.jobfiles.validate import job_faults
 from meshd.network.files.names import matches, name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.bounds import SHARDS_MAX
+from protocols.cid import cid_of
 from protocols.errors import NotFound
 from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import Cid, Instant, NodeId
@@ -172,8 +175,12 @@ def _staged_job(submit: Submit, first: Sequence[ShardSpec], model: Cid) -> JobSp
 def _with_settings(
     spec: JobSpec, submit: Submit, sink: NodeId, id_of: Callable[[str], NodeId]
 ) -> JobSpec:
-    """Return a spec with those of an action's keys that apply to a job of any shape."""
-    return msgspec.structs.replace(
+    """Return a spec with those of an action's keys that apply to a job of any shape.
+
+    Raises:
+        ScenarioError: If a daemon would refuse the job.
+    """
+    spec = msgspec.structs.replace(
         spec,
         name=submit.name,
         sink=sink,
@@ -186,6 +193,43 @@ def _with_settings(
         publish=submit.publish,
         publish_copies=submit.publish_copies,
     )
+    _refuse(job_faults(_as_real(spec)))
+    return spec
+
+
+def check_job(submit: Submit) -> None:
+    """Check that a daemon would accept a job, as far as that is known without its files.
+
+    Raises:
+        ScenarioError: With each fault at the key of the action that causes it.
+    """
+    cid = cid_of(b"")
+    spec = _staged_job(submit, [ShardSpec(cid)] * (submit.shards or 1), cid)
+    _with_settings(spec, submit, NodeId(submit.sink), NodeId)
+    outline = msgspec.structs.replace(spec, shards=spec.shards[:1], stages=())
+    _refuse(shape_faults(msgspec.to_builtins(outline), JobSpec))
+
+
+def _as_real(spec: JobSpec) -> JobSpec:
+    """Return the job for which a modelled one stands.
+
+    A modelled shard is of kind onnx, but like WebAssembly it can save a state and needs no input.
+    The task of a workflow has no program at all.
+    """
+    program = {"kind": "wasm", "model": cid_of(b"")}
+    stages = tuple(msgspec.structs.replace(stage, **program) for stage in spec.stages)
+    return msgspec.structs.replace(spec, stages=stages, **program)
+
+
+def _refuse(faults: Iterable[KeyFault]) -> None:
+    """Raise a `ScenarioError` with the first fault of each key of the action, if there are any."""
+    messages: dict[str, str] = {}
+    for fault in faults:
+        key = str(fault.place[-1])
+        messages.setdefault("gather" if key == "takes" else key, fault.message)
+    messages.pop("expected_bytes", None)  # A scenario cannot set limits.output_mb, nor needs to.
+    if messages:
+        raise ScenarioError.from_faults([KeyFault((key,), text) for key, text in messages.items()])
 
 
 def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, RepeatedBytes]:

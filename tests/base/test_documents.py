@@ -89,7 +89,8 @@ def test_json_has_lines_too() -> None:
         ("job", JOB + '[env]\nA = "a"\n"a b" = "a" #!\nB = [] #!'),
         (
             "scenario",
-            SCENARIO + 'timeline = [\n{do = "kil"}, #!\n{do = "kill", nodse = "a"}, #!\n]',
+            SCENARIO + 'duration = "1s"\n'
+            'timeline = [\n{do = "kil"}, #!\n{do = "kill", nodse = "a"}, #!\n]',
         ),
         ("scenario", SCENARIO + 'duration = "soon" #!\nepoch = "then" #!\n[node]\ncraft = "x" #!'),
         ("config", 'name = "a"\nslot = 1 #!\nsandbox = "on" #!\nmemory = "1" #!'),
@@ -134,6 +135,7 @@ def test_a_misplaced_key_is_sent_home(reader: str, text: str, hint: str, tmp_pat
         ("b = 90s", "in quotes"),
         ("b = 0,5", "decimal point"),
         ("b = True", "lower case"),
+        ("```toml", "Markdown fence"),
         ("b: 1", "KEY = VALUE"),
         ("a = 2", "only once"),
         ("b = [1,", "end of document"),
@@ -148,6 +150,12 @@ def test_a_syntax_error_has_its_line_and_advice(line: str, advice: str) -> None:
 def test_a_value_beyond_the_parser_s_limits_is_an_ordinary_error(value: str) -> None:
     with pytest.raises(DocumentError):
         parse_toml(f"a = {value}")
+
+
+def test_a_value_with_wrong_quoting_gets_advice(tmp_path: Path) -> None:
+    first, second = refusal("job", JOB + 'shards = "2"\nname = 2026-01-01', tmp_path).splitlines()
+    assert first.endswith("remove the quotes")
+    assert second.endswith("put the value in quotes")
 
 
 def test_the_list_of_errors_is_bounded(tmp_path: Path) -> None:

@@ -89,7 +89,7 @@ def test_a_job_takes_the_files_that_another_has_published():
     [
         ({"hardware": [{"nodes": "c", "slots": 2}]}, r"hardware\[0\].nodes"),
         ({"hardware": [{"nodes": "a"}]}, "give slots, memory_mb or speed"),
-        ({"jobs": [JOB | {"publish_copies": 2}]}, "need `publish`"),
+        ({"jobs": [JOB | {"publish_copies": 2}]}, "needs a prefix in 'publish'"),
         ({"jobs": [JOB | {"published": "x"}]}, "remove `shards`"),
         ({"jobs": [JOB | {"shards": 0}]}, "a number >= 1"),
     ],

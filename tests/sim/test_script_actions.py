@@ -175,9 +175,9 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
 @pytest.mark.parametrize(
     ("body", "says"),
     [
-        ('mesh.do("cutt")', "'cutt' is not a valid value.*cut"),
+        ('mesh.do("cutt")', "no action is called 'cutt'.*cut"),
         ('mesh.do("cut", betwen=["a", "b"])', "`cut` has no 'betwen'.*between"),
-        ('mesh.do("cut", between=["a"])', "cannot cut: .*length 2.*between"),
+        ('mesh.do("cut", between=["a"])', "cannot cut: between: .*length 2"),
         ('mesh.cut("a", "x")', "'x'.*, at between"),
         ('mesh.do("kill")', "give `nodes`, or a region"),
         ('mesh.kill("a", lasting="soon")', "not a duration.*at for"),
@@ -187,8 +187,8 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
         ('mesh.outage("a", warning=3, lasting=1, at=2)', "must be from 3 s"),
         ('mesh.outage("a", warning=3)', "needs a length"),
         ('mesh.outage("holder")', "'holder'.*, at nodes"),
-        ('mesh.do("disturb", nodes="a", loss=2)', "<= 1.0, at loss"),
-        ('mesh.do("submit", source="a", to="b", shards=10_001)', "<= 10000, at shards"),
+        ('mesh.do("disturb", nodes="a", loss=2)', "loss: .*<= 1.0"),
+        ('mesh.do("submit", source="a", to="b", shards=10_001)', "shards: .*<= 10000"),
         ('mesh.submit("a", "b")', "missing required field `shards`"),
         ('mesh.submit("a", "b", shards=2.5)', "shards: expected `int`, got `float`"),
         ('mesh.do("str" + "eam", source="a", to="b")', "spells the word out"),

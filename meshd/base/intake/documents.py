@@ -29,6 +29,7 @@ _TOKEN = (
 """Pattern for a string, a comment, a newline, a mark or a bare word of TOML or JSON."""
 
 _SYNTAX_ADVICE = {
+    r"^\s*```": "remove the lines of the Markdown fence",
     "[\u2018\u2019\u201c\u201d\u201e]": "replace the typographic quotes with straight ones",
     r'"[^"]*\\': "write a text that has backslashes in single quotes",
     r"^\s*(//|;)": "a comment begins with #",

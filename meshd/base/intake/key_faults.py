@@ -64,7 +64,7 @@ def _faults(
         return []
     except (msgspec.ValidationError, UnicodeError) as error:
         reason = str(error)
-    faults = []
+    faults: list[KeyFault] = []
     if isinstance(value, dict) and (records := _records(kind)):
         faults += _table_faults(value, records, place, around, strict)
     for step, item, item_kind in _items(value, kind):
@@ -106,7 +106,7 @@ def _table_faults(
     around = (_Table(place, record, data), *around)
     fields = fields_of(record)
     absent = [key for key in fields if key not in data]
-    misspelt = []
+    misspelt: list[str] = []
     for key, value in data.items():
         if key in fields:
             yield from _faults(value, fields[key].type, (*place, key), around, strict)
@@ -142,6 +142,8 @@ def _value_fault(value: Any, kind: Any, place: KeyPath, error: str) -> KeyFault:
         reason = f"write [[{dotted(place)}]] with double brackets: it is a list of tables"
     elif str in members and re.search("got `(int|float|date|time)", reason):
         reason += "; put the value in quotes"
+    elif isinstance(value, str) and any(each in members for each in (int, float, bool)):
+        reason += "; remove the quotes" * bool(re.fullmatch(r"[-+]?[\d._]+|true|false", value))
     return _fault(place, reason)
 
 

@@ -34,7 +34,7 @@ from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, parse_job_document
 from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
 from meshd.host.jobfiles.region import region_faults, region_warnings
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
-from meshd.host.jobfiles.validate import content_faults, prefix_fault
+from meshd.host.jobfiles.validate import content_faults, setting_faults, work_faults
 from meshd.network.files.names import name_fault
 from protocols.bounds import (
     FILE_BYTES_MAX,
@@ -172,6 +172,10 @@ def _without(
 # --- conflicting settings -------------------------------------------------------------------------
 
 
+_DEPENDS_ON = {"publish_copies": "publish", "tolerance": "verify"}
+"""The key that each of these keys needs. If it is invalid, it is not also reported as missing."""
+
+
 def _job_faults(
     job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath]
 ) -> Iterator[KeyFault]:
@@ -188,7 +192,7 @@ def _job_faults(
             yield KeyFault(("stages",), "there is no stage to run")
         yield from stage_faults(job.stages)
     yield from _python_faults(data)
-    yield from (KeyFault((key,), message) for key, message in _output_faults(job, data))
+    yield from _setting_faults(job, known)
     counts = shard_counts(job)
     for name, work in job.works.items():
         place: KeyPath = ("stages", name) if job.stages else ()
@@ -198,32 +202,26 @@ def _job_faults(
                 message = f"cannot read the {key.rstrip('s')} {folder / file}: {reason}"
                 yield KeyFault((*place, key), message, "missing-file")
         faults = [*_file_faults(work, folder)]
-        if work.limits.checkpoint_s and job.verify != "none":
-            message = f"limits.checkpoint_s: cannot be combined with verify = {job.verify!r}"
-            faults.append(("limits", message))
         keys = data["stages"][name] if job.stages else data
         if work.kind == "onnx" and not any(key in keys for key in ("kind", "model")):
             subject = f"stage {name!r}" if name else "the job"
             faults.append(("command", f"{subject} needs a program: 'command', 'wasm' or 'model'"))
         elif (*place, "kind") not in known:  # with an invalid kind, the required keys are unknown
-            faults += _work_faults(
+            faults += work_faults(work, job.verify)
+            faults += _source_faults(
                 work, f"stage {name!r}" if name else f"a job of kind {work.kind}"
             )
             # A stage in a dependency cycle has no shard count.
             faults += content_faults(work, folder, counts.get(name, 1))
-        yield from (KeyFault((*place, key), message) for key, message in faults)
+        yield from (KeyFault((*place, *key.split(".")), message) for key, message in faults)
     for keys, message in region_faults(job.placement, folder):
         yield KeyFault(("placement", "region", *keys), message)
 
 
-def _output_faults(job: Job, keys: Container[str]) -> Iterator[tuple[str, str]]:
-    """Yield (key, message) for each error in the keys that publish outputs or make backups."""
-    if job.publish is not None and (fault := prefix_fault(job.publish.rstrip("/"))):
-        yield "publish", f"publish: {job.publish!r} is not a valid prefix: {fault}"
-    if job.publish_copies is not None and "publish" not in keys:
-        yield "publish_copies", "'publish_copies' needs a prefix in 'publish'"
-    if job.speculate and job.verify != "none":
-        yield "speculate", f"speculate: cannot be combined with verify = {job.verify!r}"
+def _setting_faults(job: Job, known: Container[KeyPath]) -> Iterator[KeyFault]:
+    for key, message in setting_faults(job):
+        if (_DEPENDS_ON.get(key, key),) not in known:
+            yield KeyFault((key,), message)
 
 
 def _python_faults(data: dict[str, Any]) -> Iterator[KeyFault]:
@@ -234,16 +232,13 @@ def _python_faults(data: dict[str, Any]) -> Iterator[KeyFault]:
             yield KeyFault((key,), message)
 
 
-def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
-    """Yield (key, message) for each missing or conflicting setting of one job or stage."""
+def _source_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each conflict in a stage that only a job file can have."""
     sources = [key for key in ("input", "inputs", "published", "range") if getattr(work, key)]
     if len(sources) > 1:
         names = " and ".join(map(repr, sources))
         yield sources[1], f"{names} cannot be combined: give only one of them"
-    if work.kind in ("onnx", "wasm"):
-        if not work.model:
-            yield "model", f"{label} needs 'model'"
-    elif work.model:
+    if work.kind == "command" and work.model:
         yield "model", "'model' applies only to kinds onnx and wasm, not to a command"
     if work.kind == "command" and not (work.command or work.image):
         yield "command", f"{label} needs 'command', a list of arguments"
@@ -280,23 +275,10 @@ def _published_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
 def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.wasm and (work.kind, work.model) != ("wasm", work.wasm):
         yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
-    if work.image and work.kind != "command":
-        yield "image", "'image' applies only to kind command"
-    for key in ("user", "entrypoint", "shm_mb"):
-        if getattr(work, key) is not None and not work.image:
-            yield key, f"{key!r} applies only inside a container image: add 'image', or remove it"
     if work.entrypoint is not None and not (work.entrypoint_arguments or work.command):
         yield "entrypoint", "an empty 'entrypoint' also drops the image's command: give a command"
-    if work.network != "host" and work.kind != "command":
-        yield "network", "'network' applies only to kind command: other kinds have no network"
     if work.env and work.kind == "onnx":
         yield "env", "'env' applies only to kinds wasm and command"
-    if (work.limits.reserved_mb or 0) > work.limits.memory_mb:
-        yield "limits", "limits.reserved_mb cannot exceed limits.memory_mb"
-    if work.limits.fuel and work.kind != "wasm":
-        yield "limits", "limits.fuel applies only to kind wasm"
-    if work.limits.checkpoint_s and work.kind == "onnx":
-        yield "limits", "limits.checkpoint_s needs kind wasm or command: models cannot save a state"
 
 
 def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:

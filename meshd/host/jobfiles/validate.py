@@ -1,7 +1,12 @@
 """Checks whether a job can run, and reports all errors at once.
 
-`spec_faults` checks a specification that is submitted to a daemon. `content_faults` checks the
-models and inputs that a job file names; it loads models but does not run them.
+`job_faults` checks a specification, for the API, for clients and for the simulator. Its parts
+`setting_faults` and `work_faults` also take the `Job` of a job file or a command line, which has
+the same keys, so that they can be asked before any file is read. Each fault carries its key, from
+which the caller finds a line or an option.
+
+`content_faults` checks the models and inputs that a job file names; it loads models but does not
+run them.
 """
 
 from __future__ import annotations
@@ -14,9 +19,10 @@ from typing import Any
 
 from msgspec import UNSET
 
+from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
-from meshd.host.jobfiles.schema import Stage, WorkSpec
+from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
 from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.coordinator.verification import rule_of
@@ -32,34 +38,97 @@ FAULTS_MAX = 20
 
 def spec_faults(spec: JobSpec) -> list[str]:
     """Return a message for each reason why the job cannot run, or an empty list if it is valid."""
-    faults = [*_stage_faults(spec), *_verify_faults(spec), *_region_faults(spec.placement.region)]
-    faults += _output_faults(spec)
-    if spec.environments and not spec.python:
-        faults.append("it has 'environments', which need the version in 'python'")
+    faults = [fault.message for fault in islice(job_faults(spec), FAULTS_MAX + 1)]
+    return [*faults[:FAULTS_MAX], "and more"] if len(faults) > FAULTS_MAX else faults
+
+
+def job_faults(spec: JobSpec) -> Iterator[KeyFault]:
+    """Yield each reason why no daemon can run the job, with its key in the specification."""
+    for number, work in enumerate(spec.works):
+        place: KeyPath = ("stages", number - 1) if number else ()
+        label = f"stage {number}: " if spec.stages else ""
+        for key, message in (*work_faults(work, spec.verify), *_blob_faults(spec, work)):
+            yield KeyFault((*place, *key.split(".")), label + message)
+    for key, message in (*setting_faults(spec), *_whole_spec_faults(spec)):
+        yield KeyFault((key,), message)
+    for message in _region_faults(spec.placement.region):
+        yield KeyFault(("placement", "region"), message)
     for index, shard in enumerate(spec.shards):
-        if len(faults) > FAULTS_MAX:
-            return [*faults[:FAULTS_MAX], "and more"]
-        faults += [f"shard {index} {fault}" for fault in _shard_faults(spec, index, shard)]
-    return faults
+        for key, message in _shard_faults(spec, index, shard):
+            yield KeyFault(("shards", index, key), f"shard {index} {message}")
 
 
-def prefix_fault(prefix: str) -> str:
+def setting_faults(job: Job | JobSpec) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each error in the settings that apply to all stages of a job."""
+    if isinstance(job.publish, str):
+        if fault := _prefix_fault(job.publish.rstrip("/")):
+            yield "publish", f"publish: {job.publish!r} is not a valid prefix: {fault}"
+    elif job.publish_copies:
+        yield "publish_copies", "'publish_copies' needs a prefix in 'publish'"
+    if job.speculate and job.verify != "none":
+        yield "speculate", f"'speculate' cannot be combined with verify = {job.verify!r}"
+    if job.tolerance and job.verify == "none":
+        yield "tolerance", f"tolerance = {job.tolerance:g} has no effect because verify is none"
+    works = job.works.values() if isinstance(job, Job) else job.works
+    if job.tolerance and all(work.kind != "onnx" for work in works):
+        reason = "the runs of a command or WebAssembly must give the same bytes"
+        yield "tolerance", f"remove tolerance: {reason}"
+
+
+def work_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[tuple[str, str]]:
+    """Yield (dotted key, message) for each conflict in the program and limits of one stage."""
+    if work.kind in ("onnx", "wasm") and not work.model:
+        yield "model", f"a job of kind {work.kind} needs 'model'"
+    if work.image and work.kind != "command":
+        yield "image", "'image' applies only to kind command"
+    for key in ("user", "entrypoint", "shm_mb"):
+        if getattr(work, key) not in (None, UNSET) and not work.image:
+            yield key, f"{key!r} applies only inside a container image: add 'image', or remove it"
+    if work.network == "none" and work.kind != "command":
+        yield "network", "'network' applies only to kind command: other kinds have no network"
+    limits = work.limits
+    if limits.reservation_mb > limits.memory_mb:
+        yield "limits.reserved_mb", "limits.reserved_mb cannot exceed limits.memory_mb"
+    if limits.fuel and work.kind != "wasm":
+        yield "limits.fuel", "limits.fuel applies only to kind wasm"
+    key = "limits.checkpoint_s"
+    if limits.checkpoint_s and work.kind == "onnx":
+        yield key, f"{key} needs kind wasm or command: models cannot save a state"
+    if limits.checkpoint_s and verify != "none":
+        # A node that resumed from a corrupt checkpoint would be blamed for another's error.
+        yield key, f"checkpoint_s: cannot be combined with verify = {verify!r}"
+
+
+def _prefix_fault(prefix: str) -> str:
     """Return why outputs cannot be published under a prefix, or "" if they can."""
     has_wildcard = any(character in prefix for character in "*?[")
     return "it has one of the wildcards * ? [" if has_wildcard else name_fault(prefix)
 
 
-def _output_faults(spec: JobSpec) -> Iterator[str]:
-    if spec.publish and (fault := prefix_fault(spec.publish)):
-        yield f"its 'publish' is not a valid prefix: {fault}"
-    if spec.publish_copies and not spec.publish:
-        yield "it has 'publish_copies', which needs a prefix in 'publish'"
+def _whole_spec_faults(spec: JobSpec) -> Iterator[tuple[str, str]]:
+    runs = len(spec.shards) * rule_of(spec.verify).copies
+    if runs > SHARDS_MAX and spec.verify != "none":
+        message = f"verify = {spec.verify!r} needs {runs} shard runs; the limit is {SHARDS_MAX}"
+        yield "verify", message
+    elif len(spec.shards) > SHARDS_MAX and not _is_divisible(spec):
+        message = (
+            f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only "
+            "without stages, verify, live output, publish, published inputs, placement.nodes or "
+            "placement.spread, and only in a lattice; submit several jobs"
+        )
+        yield "shards", message
     if spec.publish and spec.piped:
-        yield "it has 'publish', but piped shards have no output to publish"
+        yield "publish", "it has 'publish', but piped shards have no output to publish"
     if spec.speculate and spec.piped:
-        yield "it has 'speculate', but a piped shard cannot have a backup copy"
-    if spec.speculate and spec.verify != "none":
-        yield f"it cannot combine 'speculate' with verify = {spec.verify!r}"
+        yield "speculate", "it has 'speculate', but a piped shard cannot have a backup copy"
+    if spec.environments and not spec.python:
+        yield "environments", "it has 'environments', which need the version in 'python'"
+
+
+def _is_divisible(spec: JobSpec) -> bool:
+    from meshd.scheduler.jobs.coordinator.split import is_divisible  # slow to import
+
+    return is_divisible(spec)
 
 
 def _region_faults(region: RegionSpec | None) -> Iterator[str]:
@@ -79,73 +148,51 @@ def _region_faults(region: RegionSpec | None) -> Iterator[str]:
             yield error.message
 
 
-def _stage_faults(spec: JobSpec) -> Iterator[str]:
-    for number, work in enumerate(spec.works):
-        name = f"stage {number}" if spec.stages else "the job"
-        if work.kind in ("onnx", "wasm") and work.model is None:
-            what = "model" if work.kind == "onnx" else "module"
-            yield f"{name} is of kind {work.kind} and needs a model: the blob of its {what}"
-        if work.limits.reservation_mb > work.limits.memory_mb:
-            yield f"{name} sets limits.reserved_mb above limits.memory_mb"
-        if work.limits.fuel and work.kind != "wasm":
-            yield f"{name} sets limits.fuel, which applies only to kind wasm"
-        if work.limits.checkpoint_s and work.kind == "onnx":
-            yield f"{name} is of kind onnx, which cannot save a state: remove checkpoint_s"
-        if work.limits.checkpoint_s and spec.verify != "none":
-            # A node that resumed from a corrupt checkpoint would be blamed for another's error.
-            yield f"{name} cannot combine checkpoint_s with verify = {spec.verify!r}"
-        if work.kind == "onnx" and any(file.archive for file in work.files):
-            yield f"{name} is of kind onnx, whose files cannot be archives"
-        yield from (f"{name} {fault}" for fault in _container_faults(spec, work))
-        paths = Counter(file.path for file in work.files)
-        yield from (f"{name} has two files {path!r}" for path, n in paths.items() if n > 1)
-        folders = [path for path in paths if any(other.startswith(path + "/") for other in paths)]
-        yield from (f"{name} has {path!r} as a file and as a folder" for path in folders)
-
-
-def _container_faults(spec: JobSpec, work: JobSpec | StageSpec) -> Iterator[str]:
-    if work.image is not UNSET and not (work.image and work.kind == "command"):
-        yield "has an image, which needs kind command and at least one platform"
+def _blob_faults(spec: JobSpec, work: JobSpec | StageSpec) -> Iterator[tuple[str, str]]:
+    if work.image == {}:
+        yield "image", "'image' needs at least one platform"
     if work.image and spec.python:
-        yield "has an image, which cannot be combined with the node's 'python'"
-    for key in ("user", "entrypoint", "shm_mb"):
-        if getattr(work, key) is not UNSET and not work.image:
-            yield f"sets {key!r}, which needs an image"
-    if work.network and work.kind != "command":
-        yield "sets 'network', which applies only to kind command"
+        yield "image", "'image' cannot be combined with the node's 'python'"
+    if work.kind == "onnx" and any(file.archive for file in work.files):
+        yield "files", "the files of kind onnx cannot be archives"
+    paths = Counter(file.path for file in work.files)
+    for path, count in paths.items():
+        if count > 1:
+            yield "files", f"it has two files {path!r}"
+        if any(other.startswith(path + "/") for other in paths):
+            yield "files", f"it has {path!r} as a file and as a folder"
 
 
-def _verify_faults(spec: JobSpec) -> Iterator[str]:
-    runs = len(spec.shards) * rule_of(spec.verify).copies
-    if runs > SHARDS_MAX and spec.verify != "none":
-        yield f"verify = {spec.verify!r} needs {runs} shard runs; the limit is {SHARDS_MAX}"
-    if spec.tolerance and spec.verify == "none":
-        yield f"tolerance = {spec.tolerance:g} has no effect because verify is none"
-    if spec.tolerance and all(work.kind != "onnx" for work in spec.works):
-        yield "remove tolerance: the runs of a command or WebAssembly must give the same bytes"
-
-
-def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
+def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[tuple[str, str]]:
     if shard.stage > len(spec.stages):
-        yield f"belongs to stage {shard.stage}, but the job's last stage is {len(spec.stages)}"
+        yield (
+            "stage",
+            f"belongs to stage {shard.stage}, but the job's last stage is {len(spec.stages)}",
+        )
         return
     work = spec.work(shard)
     if any(taken >= index for taken in shard.takes):
-        yield "takes the output of itself or of a later shard: order the shards by stage"
+        yield "takes", "takes the output of itself or of a later shard: order the shards by stage"
     if len(set(shard.takes)) < len(shard.takes):
-        yield "takes the same output twice"
+        yield "takes", "takes the same output twice"
     if (inputs := len(shard.takes) + len(shard.more_inputs or ())) > INPUTS_MAX:
-        yield f"has {inputs} inputs in 'takes' and 'more_inputs'; the limit is {INPUTS_MAX}"
+        yield (
+            "takes",
+            f"has {inputs} inputs in 'takes' and 'more_inputs'; the limit is {INPUTS_MAX}",
+        )
     if (shard.expected_bytes or 0) > work.limits.output_mb << 20:
-        yield f"has 'expected_bytes' above limits.output_mb = {work.limits.output_mb}"
+        yield (
+            "expected_bytes",
+            f"has 'expected_bytes' above limits.output_mb = {work.limits.output_mb}",
+        )
     if work.kind == "onnx" and shard.input is None and not (shard.takes or shard.more_inputs):
-        yield "is of kind onnx and needs an input"
+        yield "input", "is of kind onnx and needs an input"
     if (shard.held_by is UNSET) != (shard.input_bytes is UNSET):
-        yield "needs both of 'held_by' and 'input_bytes', or neither"
+        yield "held_by", "needs both of 'held_by' and 'input_bytes', or neither"
     if shard.held_by and shard.input is None:
-        yield "has 'held_by', but no input"
+        yield "held_by", "has 'held_by', but no input"
     if work.kind == "command" and not (shard.command or (work.image and work.entrypoint != ())):
-        yield "is of kind command and needs a command"
+        yield "command", "is of kind command and needs a command"
 
 
 # --- models and inputs ----------------------------------------------------------------------------

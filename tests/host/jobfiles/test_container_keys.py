@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.cli.job_run import container_keys
+from meshd.cli.job_options import ContainerOptions
 from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
@@ -41,7 +41,7 @@ def test_each_stage_s_keys_reach_its_shards_and_need_a_new_node(tmp_path: Path) 
 
 
 def test_a_job_without_the_options_needs_no_feature(tmp_path: Path) -> None:
-    keys = container_keys(None, None, None, None, "host")
+    keys = ContainerOptions(None, None, None, None, "host").to_keys()
     assert not features_of(spec_of(tmp_path, command=["true"], **keys))
 
 
@@ -64,9 +64,10 @@ def test_a_key_that_cannot_take_effect_is_refused(tmp_path: Path, keys: dict, me
 
 def test_a_daemon_refuses_a_user_without_an_image() -> None:
     spec = JobSpec("job", "command", (ShardSpec(command=("id",)),), user="app")
-    assert spec_faults(spec) == ["the job sets 'user', which needs an image"]
+    (fault,) = spec_faults(spec)
+    assert fault.startswith("'user' applies only inside a container image")
 
 
 @pytest.mark.parametrize("size", ["256m", "256MB", "0.25g", "256", "268435456"])
 def test_the_size_of_shared_memory_is_read_in_docker_s_forms_too(size: str) -> None:
-    assert container_keys("app.tar", None, None, size, "host")["shm_mb"] == 256
+    assert ContainerOptions("app.tar", None, None, size, "host").to_keys()["shm_mb"] == 256

@@ -377,9 +377,17 @@ def test_lines_of_json_are_those_of_its_keys(value: Any) -> None:
     text = json.dumps({"top": value}, indent=1)
     document = parse_job_document(text, "x")
     lines = text.split("\n")
-    for place, line in document.lines.items():
-        if isinstance(place[-1], str):
-            assert lines[line - 1].lstrip().startswith(json.dumps(place[-1]) + ":")
+    starts: dict[str, list[str]] = {}  # Keys with dots can make two paths read alike.
+    pending = [("top", '"top":', value)]
+    for path, start, item in pending:
+        starts.setdefault(path, []).append(start)
+        if isinstance(item, dict):
+            pending += [(f"{path}.{key}", json.dumps(key) + ":", item[key]) for key in item]
+        elif isinstance(item, list):
+            pending += [(f"{path}[{n}]", json.dumps(each)[0], each) for n, each in enumerate(item)]
+    assert document.lines.keys() == starts.keys()
+    for path, line in document.lines.items():
+        assert lines[line - 1].lstrip().startswith(tuple(starts[path]))
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ def test_a_home_of_an_earlier_release_stays_off_until_a_level_is_chosen(tmp_path
 
 @pytest.mark.parametrize("level", ["on", "", "Strict", False])
 def test_an_unknown_level_is_refused_with_the_choices(tmp_path: Path, level: object) -> None:
-    with pytest.raises(InputError, match="basic, strict or off"):
+    with pytest.raises(InputError, match="'basic', 'strict', 'off'"):
         load_config(tmp_path, {"sandbox": level}, {})
 
 

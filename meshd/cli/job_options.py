@@ -1,0 +1,367 @@
+"""The options that `meshd job run`, `run`, `standing run` and `service run` share.
+
+Each group of options is a dataclass that turns them into the keys of a job file. A command takes a
+group as one parameter, which `with_option_groups` shows to Typer as separate options.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable
+from dataclasses import dataclass, fields, is_dataclass
+from functools import wraps
+from inspect import Signature, signature
+from pathlib import Path
+from typing import Annotated, Any, get_type_hints
+
+import typer
+
+from meshd.base.sizes import parse_mebibytes
+from meshd.cli.completion import complete_node
+from meshd.cli.job import (
+    JobId,
+)
+from meshd.cli.output import parse_seconds
+from meshd.host.jobfiles.schema import Job
+from meshd.host.jobfiles.validate import setting_faults, work_faults
+from protocols.bounds import SLOTS_MAX, WORK_S_MAX
+from protocols.errors import InputError
+from protocols.jobspec import RETRIES, SHM_MB, Limits
+
+Texts = list[str] | None
+
+Command = Annotated[
+    Texts,
+    typer.Argument(
+        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
+    ),
+]
+ImageOption = Annotated[
+    str | None,
+    typer.Option(
+        "--image",
+        metavar="IMAGE",
+        help="Container image to run in: an archive, an OCI layout or a registry reference. "
+        "Without a command, the image's own runs.",
+    ),
+]
+UserOption = Annotated[
+    str | None,
+    typer.Option(
+        "--user",
+        metavar="USER[:GROUP]",
+        help="Name or number of the user in the image. Default: the image's user.",
+    ),
+]
+Entrypoint = Annotated[
+    str | None,
+    typer.Option(
+        "--entrypoint",
+        metavar="PROGRAM",
+        help="Program that replaces the image's entrypoint and command, or '' for none.",
+    ),
+]
+ShmOption = Annotated[
+    str | None,
+    typer.Option(
+        "--shm-size",
+        metavar="SIZE",
+        help=f"Size of /dev/shm in the image, such as 2G. Default: {SHM_MB}M.",
+    ),
+]
+NetworkOption = Annotated[
+    str,
+    typer.Option(
+        "--network",
+        metavar="host|none",
+        help="Network of the command: the node's (host), or only a localhost of its own (none).",
+    ),
+]
+Files = Annotated[
+    Texts,
+    typer.Option(
+        "--file",
+        "-f",
+        help="File or folder to upload into the command's working directory. Can be repeated.",
+    ),
+]
+Variables = Annotated[
+    Texts,
+    typer.Option(
+        "--env",
+        "-e",
+        help="Environment variable for the command: NAME=VALUE, or NAME to pass on its local "
+        "value. Can be repeated.",
+    ),
+]
+Nodes = Annotated[
+    Texts,
+    typer.Option(
+        "--on",
+        help="Run only on this node. Repeat the option to allow several nodes. Default: any node.",
+        autocompletion=complete_node,
+    ),
+]
+Shards = Annotated[
+    int,
+    typer.Option(
+        "--shards",
+        help="Number of parallel copies (shards) to run. {shard} in an argument is replaced "
+        "by the index of the copy, counted from 0.",
+    ),
+]
+Deadline = Annotated[
+    str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
+]
+Stdin = Annotated[
+    bool,
+    typer.Option(
+        "--stdin",
+        "-i",
+        help="Read standard input to its end and send it to the command, split by lines among the "
+        "shards. Without this option, nothing is read.",
+    ),
+]
+KeepGoing = Annotated[
+    bool,
+    typer.Option("--keep-going", help="Let the other shards finish after a shard has failed."),
+]
+Retries = Annotated[
+    int | None,
+    typer.Option(
+        "--retries",
+        min=0,
+        max=100,
+        help=f"Number of times that a failed shard is run again. Default: {RETRIES}.",
+    ),
+]
+Memory = Annotated[
+    str | None,
+    typer.Option(
+        "--memory",
+        metavar="SIZE",
+        help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
+        f"Default: a limit of {Limits().memory_mb}, and no reservation.",
+    ),
+]
+Cores = Annotated[
+    int,
+    typer.Option(
+        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each shard occupies."
+    ),
+]
+Publish = Annotated[
+    str | None,
+    typer.Option(
+        "--publish",
+        metavar="PREFIX",
+        help="Publish the outputs under this prefix on the nodes that made them, for later jobs.",
+    ),
+]
+PublishCopies = Annotated[
+    int | None,
+    typer.Option(
+        "--publish-copies",
+        min=1,
+        max=2,
+        help="Number of nodes that hold each published output. Default: 1.",
+    ),
+]
+Speculate = Annotated[
+    bool,
+    typer.Option(
+        "--speculate",
+        help="Start a backup copy of a shard that is much slower than the others. The program must "
+        "be safe to run twice at once.",
+    ),
+]
+OutputSize = Annotated[
+    str | None,
+    typer.Option(
+        "--output-size",
+        metavar="SIZE",
+        help="Output limit of each shard, such as 100M, or a number of MiB. "
+        f"Default: {Limits().output_mb}.",
+    ),
+]
+Labels = Annotated[
+    Texts,
+    typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
+]
+Region = Annotated[
+    str | None,
+    typer.Option(
+        "--region",
+        metavar="PLACE",
+        help="Run only on nodes that are over this region: a name from meshd region catalog, a "
+        "GeoJSON file, or coordinates such as 51.5,-0.1.",
+    ),
+]
+Radius = Annotated[
+    float | None,
+    typer.Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
+]
+
+
+@dataclass(frozen=True)
+class ContainerOptions:
+    """The options that `docker run` has too."""
+
+    image: ImageOption = None
+    user: UserOption = None
+    entrypoint: Entrypoint = None
+    shm_size: ShmOption = None
+    network: NetworkOption = "host"
+
+    def to_keys(self) -> dict[str, Any]:
+        """Return the keys of a job file.
+
+        Raises:
+            InputError: "usage" if the image is empty or an option lacks it, or "bad-size".
+        """
+        if self.image == "":  # An unset shell variable must not run the command on the bare node.
+            raise InputError("usage", "--image needs a path or a registry reference")
+        shm_mb = None if self.shm_size is None else parse_mebibytes(self.shm_size)
+        if shm_mb and shm_mb >= 1 << 20 and str(self.shm_size).isdecimal():  # Docker counts bytes.
+            shm_mb = math.ceil(shm_mb / (1 << 20))
+        return _checked(
+            image=self.image or "",
+            user=self.user,
+            entrypoint=self.entrypoint,
+            shm_mb=shm_mb,
+            network=self.network,
+        )
+
+
+@dataclass(frozen=True)
+class ShardOptions:
+    """The options for what each run of a program is given, and what it may use."""
+
+    file: Files = None
+    env: Variables = None
+    retries: Retries = None
+    cores: Cores = 1
+    memory: Memory = None
+    output_size: OutputSize = None
+
+    def to_keys(self, deadline: str) -> dict[str, Any]:
+        """Return the keys of a job file, with one time limit for the job and for its shards."""
+        seconds = parse_seconds(deadline)
+        return {
+            "files": self.file or [],
+            "env": dict(map(_variable, self.env or ())),
+            "retries": RETRIES if self.retries is None else self.retries,
+            "deadline_s": seconds,
+            "limits": _limits(seconds, self.memory, self.output_size) | {"cores": self.cores},
+        }
+
+
+@dataclass(frozen=True)
+class JobOptions:
+    """The options of a job that runs once: its shards, its outputs and its placement."""
+
+    stdin: Stdin = False
+    shards: Shards = 1
+    keep_going: KeepGoing = False
+    speculate: Speculate = False
+    publish: Publish = None
+    publish_copies: PublishCopies = None
+    node: Nodes = None
+    label: Labels = None
+    region: Region = None
+    radius_km: Radius = None
+    deadline: Deadline = "10m"
+    name: JobId = None
+
+    def to_keys(self) -> dict[str, Any]:
+        """Return the keys of a job file, or raise "usage" if the options conflict."""
+        nodes = {"nodes": self.node or [], "labels": self.label or []}
+        return _checked(
+            shards=self.shards,
+            keep_going=self.keep_going,
+            speculate=self.speculate or None,
+            publish=self.publish,
+            publish_copies=self.publish_copies,
+            placement=nodes | _region(self.region, self.radius_km),
+        )
+
+
+def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
+    """Replace each parameter of a command that is a dataclass with an option for each field."""
+    groups: dict[str, Any] = {}
+    parameters = []
+    for name, parameter in signature(command, eval_str=True).parameters.items():
+        if not is_dataclass(parameter.annotation):
+            parameters.append(parameter)
+            continue
+        groups[name] = parameter.annotation
+        types = get_type_hints(groups[name], include_extras=True)
+        parameters += [
+            parameter.replace(name=each.name, default=each.default, annotation=types[each.name])
+            for each in fields(groups[name])
+        ]
+
+    @wraps(command)
+    def grouped(**options: Any) -> None:
+        for name, group in groups.items():
+            options[name] = group(*(options.pop(each.name) for each in fields(group)))
+        command(**options)
+
+    grouped.__signature__ = Signature(parameters)  # type: ignore[attr-defined]
+    return grouped
+
+
+def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
+    """Return the keys of a job file for a command and its files.
+
+    A program that is given as ./PROGRAM is one of the files.
+
+    Raises:
+        InputError: "usage" if there is neither a command nor an image.
+    """
+    if not command and image is None:
+        raise InputError("usage", "give a command after a double dash, or an --image")
+    words = command or []
+    own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
+    return {"command": words, "files": [*(files or ()), *own]}
+
+
+def _checked(**keys: Any) -> dict[str, Any]:
+    """Return the keys of a job file, or raise "usage" with their conflicts in terms of options."""
+    job = Job(kind="command", **keys)
+    if message := "; ".join(text for _, text in (*setting_faults(job), *work_faults(job, "none"))):
+        for key in keys:
+            option = "--shm-size" if key == "shm_mb" else f"--{key.replace('_', '-')}"
+            message = message.replace(repr(key), option)
+        raise InputError("usage", message)
+    return keys
+
+
+def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict[str, float]:
+    """Return the `limits` table of a job file for these options.
+
+    Raises:
+        InputError: "bad-size" if a size cannot be read.
+    """
+    limits = {"wall_s": min(seconds, WORK_S_MAX)}
+    for key, text in (("memory_mb", memory), ("output_mb", output_size)):
+        if text is not None:
+            limits[key] = parse_mebibytes(text)
+    return limits
+
+
+def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
+    """Return the `region` key of a job file's placement for these options, if there is one."""
+    if place is None and radius_km is not None:
+        raise InputError("usage", "--radius-km needs --region")
+    radius = {} if radius_km is None else {"radius_km": radius_km}
+    return {} if place is None else {"region": {"place": place, **radius}}
+
+
+def _variable(text: str) -> tuple[str, str]:
+    """Parse an `--env` value into a name and a value; a bare NAME takes its local value."""
+    name, has_value, value = text.partition("=")
+    if not has_value and name not in os.environ:
+        raise InputError("usage", f"--env {name}: the variable is not set; write {name}=VALUE")
+    return name, value if has_value else os.environ[name]
