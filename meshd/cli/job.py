@@ -26,6 +26,7 @@ from meshd.cli.job_words import (
     describe_counts,
     describe_pass,
     describe_phase,
+    describe_shard_wait,
     describe_traffic,
     describe_trouble,
     describe_wait,
@@ -414,7 +415,6 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         ]
     )
     shards = answer["shard_list"]
-    passes: Columns = {"WAITS FOR": describe_pass, "RESULT EXPECTED": "expected_at"}
     columns: Columns = {
         "SHARD": shard_name,
         "STAGE": lambda row: row["stage"] or None,
@@ -424,7 +424,8 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         "REASSIGNED": _reassignments,
         "FAILED": "failures",
         **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
-        **(passes if any(map(describe_pass, shards)) else {}),
+        **({"WAITS FOR": describe_shard_wait} if any(map(describe_shard_wait, shards)) else {}),
+        **({"RESULT EXPECTED": "expected_at"} if any(map(describe_pass, shards)) else {}),
         "WHY": describe_trouble,
     }
     print_line("")

@@ -16,8 +16,9 @@ from protocols.errors import MeshError
 REASSIGNMENTS = {
     "displaced": "gave its place in a queue to more urgent work",
     "preempted": "was stopped for more urgent work, and will resume from its checkpoint",
+    "outage": "lost its place to a planned outage of its node",
 }
-"""Plain words for the codes with which a shard makes way for another."""
+"""Plain words for the codes with which a shard makes way for another, or for an outage."""
 
 PHASES_WITH_RESULT = ("finished", "delivered")
 """Phases in which a shard has produced its result."""
@@ -55,6 +56,15 @@ def describe_pass(shard: dict[str, Any]) -> str | None:
     return f"{awaited['carries']}: {link} at {awaited['begins_at'][:19]}Z"
 
 
+def describe_shard_wait(shard: dict[str, Any]) -> str | None:
+    """Describe what a shard waits for now, or else the next pass that it needs."""
+    wait = shard.get("wait")
+    if not wait or wait["reason"] == "pass":
+        return describe_pass(shard) or awaited_by(shard)
+    until = f", until {wait['until'][:19]}Z" if wait["until"] else ""
+    return "; ".join(filter(None, (f"{awaited_by(shard)}{until}", describe_pass(shard))))
+
+
 def shard_name(row: dict[str, Any]) -> str:
     """Return a shard's index, marked "(copy)" for a run that verifies it, or "(backup)"."""
     mark = " (backup)" if row.get("backup") else " (copy)" if row["copy"] else ""
@@ -62,19 +72,20 @@ def shard_name(row: dict[str, Any]) -> str:
 
 
 def describe_trouble(shard: dict[str, Any]) -> str | None:
-    """Return why a shard last failed or, if it has not, why it had to make way."""
-    return f"{shard['message']} [{shard['code']}]" if shard["code"] else shard.get("note") or None
+    """Return why a shard last failed, and why it had to make way."""
+    failure = f"{shard['message']} [{shard['code']}]" if shard["code"] else ""
+    return "; ".join(filter(None, (failure, shard.get("note")))) or None
 
 
 def awaited_by(job: dict[str, Any]) -> str | None:
-    """Return what a job waits for, as a phrase that follows "waits for", or None."""
+    """Return what a job or a shard waits for, as a phrase that follows "waits for", or None."""
     return str(job["wait"]["message"]).removeprefix("waits for ") if job.get("wait") else None
 
 
 def describe_wait(client: Client, job: dict[str, Any]) -> str | None:
     """Return `awaited_by`, with the pass over the job's region if it waits for a satellite."""
     wait = job.get("wait")
-    if wait and wait["reason"] == "node" and not wait["expected_start"]:
+    if wait and wait["reason"] == "node" and not (wait["expected_start"] or wait["node_name"]):
         with suppress(MeshError):  # The job's status matters more than the forecast.
             if forecast := client.get(job_path(job["identity"], "/start"))["message"]:
                 return f"a node that may run it: {forecast}"

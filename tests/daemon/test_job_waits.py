@@ -13,12 +13,13 @@ from meshd.core import JobCancelled
 from meshd.daemon.api.schema.jobs import WaitStatus
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_placement import assess_nodes
-from meshd.daemon.handlers.job_waits import JobWaits, NodeRun, describe_start, queue_waits
+from meshd.daemon.handlers.job_waits import JobWaits, describe_start
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.placement.queue_forecast import NodeRun, queue_waits
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
@@ -192,7 +193,7 @@ def test_priorities_go_first_users_take_turns_and_wide_shards_need_all_their_slo
 
     runs = [run("a0", ends_at=4), run("a1", ends_at=7), run("a2"), run("a3"), run("b0")]
     waits = queue_waits(NodeId("n"), [*runs, run("c0", priority=9, slots=2)], 2, now=1)
-    starts = [(key[0], wait.starts_at, wait.shards_ahead) for key, wait in waits]
+    starts = [(key[0], wait.until, wait.shards_ahead) for key, wait in waits]
     assert starts == [("c0", 7, 2), ("a2", 17, 3), ("b0", 17, 4), ("a3", 27, 5)]
 
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.directory import Directory
+from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistory
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.job import DISPLACED, PREEMPTED
-from protocols.types import NodeId
 
 _HAND_BACKS = {
     DISPLACED: "gave its place in the queue of {} to more urgent work",
     PREEMPTED: "was stopped on {} for more urgent work, and keeps its checkpoint",
+    OUTAGE: "lost its place on {} to a planned outage",
 }
-"""The words for each code with which a node hands back a shard that has done nothing wrong."""
+"""The words for each code with which a shard that has done nothing wrong loses its node."""
 
 
 def diagnose_job(
@@ -89,11 +88,11 @@ def describe_room(node: str, code: str) -> str:
     return f"room in the store of {node} [{code}]; free some there, as with `meshd job rm`"
 
 
-def describe_hand_back(reasons: Mapping[NodeId, str], directory: Directory) -> str:
-    """Say where a shard made way for more urgent work, given why each node returned it, or ""."""
-    for node, reason in reversed(list(reasons.items())):
-        if words := _HAND_BACKS.get(reason.rpartition(" ")[2]):
-            return words.format(directory.name_of(node))
+def describe_hand_back(history: SetbackHistory, directory: Directory) -> str:
+    """Say where a shard last made way for more urgent work or for an outage, or return ""."""
+    for setback in (*history.recent, *history.outcomes.values()):
+        if words := _HAND_BACKS.get(setback.code):
+            return words.format(directory.name_of(setback.node))
     return ""
 
 

@@ -89,6 +89,7 @@ from meshd.scheduler.jobs.states import (
     ShardView,
     WaitReason,
 )
+from meshd.scheduler.placement.wait import Awaited
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
@@ -156,7 +157,8 @@ class JobsApi:
         """Return a job's summary together with the status of each shard."""
         view = self._find(job)
         outlook = PassOutlook(self._context, view.sink)
-        shards = [self._shard(view, shard, outlook) for shard in view.shards]
+        waits = JobWaits(self._context)
+        shards = [self._shard(view, shard, outlook, waits) for shard in view.shards]
         awaited = (each for each in shards if each.phase != Phase.DELIVERED and not each.backup)
         times = [each.expected_at or "" for each in awaited]
         last = max(times) if times and all(times) else None
@@ -168,7 +170,7 @@ class JobsApi:
             replica.traffic if replica else {},
             self._context.blobs.size,
         )
-        summary = asdict(self._summary(view))
+        summary = asdict(self._summary(view, waits))
         return JobDetail(**summary, shard_list=shards, expected_at=last, traffic=traffic)
 
     def summary(self, job: str) -> JobSummary:
@@ -707,13 +709,18 @@ class JobsApi:
             running += min(count, beacon.slots if beacon else 1)
         return running
 
-    def _shard(self, view: JobView, shard: ShardView, outlook: PassOutlook) -> ShardStatus:
+    def _shard(
+        self, view: JobView, shard: ShardView, outlook: PassOutlook, waits: JobWaits
+    ) -> ShardStatus:
         next_pass, expected_at = outlook.of_shard(view, shard)
+        wait = waits.of_shard(view.job, shard.index)
+        if wait and wait.reason == Awaited.SECOND_HOLDER:  # Its end cannot be predicted.
+            expected_at = None
         spec = view.row.spec
         names = view.row.input_names or ()
         row = shard.row
         job = self._scheduler.coordinator.store.jobs.get(view.job)
-        reasons = job.watches[shard.index].setbacks.reasons if job else {}
+        directory = self._context.node.router.directory
         return ShardStatus(
             shard=shard.shard,
             copy=shard.index != shard.shard,
@@ -735,7 +742,8 @@ class JobsApi:
             next_pass=next_pass,
             expected_at=None if expected_at is None else format_time(expected_at),
             backup=view.is_backup(shard.index),
-            note=describe_hand_back(reasons, self._context.node.router.directory),
+            note=describe_hand_back(job.watches[shard.index].setbacks, directory) if job else "",
+            wait=wait,
         )
 
     def _report(self, view: JobView, report: ReportJob) -> JsonObject:

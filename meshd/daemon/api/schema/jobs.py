@@ -79,6 +79,19 @@ class WaitStatus(msgspec.Struct, frozen=True):
     """Whether the job would reach its deadline before the expected start."""
 
 
+class ShardWait(msgspec.Struct, frozen=True):
+    """The reason why one shard neither runs nor has been delivered."""
+
+    reason: str
+    """The thing that is awaited, such as `slot`, `stage`, `outage` or `second-holder`."""
+    message: str
+    """The reason as one human-readable sentence, whose subject is the shard."""
+    node_name: str | None
+    """Name of the node on which, or for which, the shard waits; null if there is none."""
+    until: str | None
+    """Time at which the wait should end; null if there is no prediction."""
+
+
 class JobTraffic(msgspec.Struct, frozen=True):
     """The bytes of a job's files and results, by the kind of link that they cross.
 
@@ -323,7 +336,9 @@ class ShardStatus(msgspec.Struct):
     backup: bool = False
     """Whether this is the backup copy of a slow shard. The first result of the two counts."""
     note: str = ""
-    """Human-readable note if the shard has made way for more urgent work; otherwise empty."""
+    """Human-readable note if the shard has made way for urgent work or an outage; else empty."""
+    wait: ShardWait | None = None
+    """The reason why the shard waits; null if it runs or is over, or another node leads the job."""
 
 
 class JobDetail(JobSummary):

@@ -43,11 +43,12 @@ class Announcements:
         row.sent_at = 0
         row.count = max(0, row.count - 1)
 
-    def on_answered(self, number: int) -> None:
+    def on_answered(self, number: int, *, is_stored: bool = False) -> None:
         """Record that the sink is fetching a row's result, or has stored it."""
         self._unanswered.pop(number, None)
         if number in self.rows:
             self.rows[number].count = 0
+            self.rows[number].is_stored = is_stored
 
     def put_off(self, number: int, retry_at: Instant) -> None:
         """Announce a row's result anew at `retry_at`. Its holder keeps it meanwhile."""
@@ -78,6 +79,8 @@ class Announcement:
     asked_at: Instant | None = None
     """Time at which the holder was last asked to publish the run's files, or None."""
     is_published: bool = False
+    is_stored: bool = False
+    """Whether the sink has the result, so that only the guardians' commit is missing."""
     count: int = 0
     """Number of announcements since the sink last answered one."""
     sent_at: Instant = 0

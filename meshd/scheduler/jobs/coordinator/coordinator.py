@@ -614,7 +614,7 @@ class JobCoordinator:
         row = job.shards[stored.shard]
         if row.phase is not Phase.FINISHED:
             return []
-        job.announcements.on_answered(stored.shard)  # The commit may have to wait.
+        job.announcements.on_answered(stored.shard, is_stored=True)  # The commit may have to wait.
         shard = job.shard_of(stored.shard)
         rows = result_rows(job, {shard: row.delivered(stored)})
         if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):

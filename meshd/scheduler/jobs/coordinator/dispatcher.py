@@ -66,9 +66,9 @@ class ShardDispatcher:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.on_attempt()
         backlogged = self._grants.backlogged(now)
-        if times := [at for node, at in backlogged.items() if job.unfinished[node]]:
+        if times := [(at, node) for node, at in backlogged.items() if job.unfinished[node]]:
             self._waits.queue.remove(job, now)
-            job.place_by(min(times))
+            job.on_backlog(*min(times))
             return []
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
             self._waits.queue.remove(job, now)
@@ -201,7 +201,7 @@ class ShardDispatcher:
         if node is None or not stages.may_start(job, shard):
             return []
         if shard not in job.gangs and (room_at := self._grants.backlogged(now).get(node)):
-            job.place_by(room_at)
+            job.on_backlog(room_at, node)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)

@@ -26,6 +26,7 @@ from meshd.scheduler.jobs.coordinator.split import SplitState
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.ready_rows import ReadyRows
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
@@ -79,6 +80,8 @@ class ActiveJob:
     """The accepted output and other files of each finished shard, which have won any vote."""
     place_at: Instant | None = None
     """Time of the next attempt to place waiting shards, or None if none is scheduled."""
+    delay: Wait | None = None
+    """The reason why the latest attempt has left shards waiting, unless it was not their turn."""
     unplaceable_count: int = 0
     """Number of consecutive placement attempts that found no node for at least one shard."""
     failure_code: str = ""
@@ -329,6 +332,7 @@ class ActiveJob:
     def on_attempt(self) -> None:
         """Record that the scheduled attempt to place shards is being made."""
         self.place_at = None
+        self.delay = None
         self._stir()
 
     def on_requested(self, numbers: Iterable[int]) -> None:
@@ -347,7 +351,13 @@ class ActiveJob:
         """Record that a shard has found no node, and put the next attempt off until `retry_at`."""
         self.unplaceable_count += 1
         self.place_at = retry_at
+        self.delay = Wait(Awaited.NODE)
         self._stir()
+
+    def on_backlog(self, room_at: Instant, node: NodeId) -> None:
+        """Put further offers off until the thin route to a node has room for them."""
+        self.delay = Wait(Awaited.THIN_ROUTE, node, room_at)
+        self.place_by(room_at)
 
     def on_queued(self) -> None:
         """Record that shards wait behind another job, which has failed to find a node as well."""

@@ -330,7 +330,7 @@ class Splitter:
                 row = job.shards[shard]
                 row = replace(row, holder=child.arriving.pop(shard) or row.holder)
                 job.put(shard, row)
-                job.announcements.on_answered(shard)
+                job.announcements.on_answered(shard, is_stored=True)
                 job.split.stored[shard] = row.delivered(stored)
                 del child.epochs[shard]
                 if child.code and not child.arriving:

@@ -47,7 +47,7 @@ def rows_to_place(job: ActiveJob, count: int | None = None) -> list[int]:
     def is_due(number: int) -> bool:
         shard = job.shard_of(number)
         is_free = _is_open(job, number) and job.being_placed.isdisjoint(job.copies[shard])
-        return is_free and _is_needed(job, shard, unneeded)
+        return is_free and is_needed(job, shard, unneeded)
 
     count = len(job.waiting) if count is None else count
     return job.ready.first(count, partial(may_start, job), is_due)
@@ -105,7 +105,7 @@ def _is_open(job: ActiveJob, number: int) -> bool:
     return not is_taken and job.shard_of(number) not in job.outputs
 
 
-def _is_needed(job: ActiveJob, shard: int, unneeded: set[int]) -> bool:
+def is_needed(job: ActiveJob, shard: int, unneeded: set[int]) -> bool:
     """Return whether a shard's output is a result, or leads to a shard that has yet to run.
 
     Args:
