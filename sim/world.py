@@ -691,8 +691,13 @@ class World(Simulator):
         self.inject(host, ServiceWanted(service, msgspec.msgpack.encode(turn), *rhythm))
 
     def job(self, job: JobId) -> JobView | None:
-        """Return the job's state at its leader, or else at a replica; None if no node has it."""
+        """Return the job's state at its leader, or else at a replica; None if no node has it.
+
+        For a job that a `Remove` action has removed, it is the last state.
+        """
         log = self.recorder.jobs.get(job)
+        if log is not None and log.removal is not None:
+            return log.removal.view
         if log is not None and log.job in self._shared_ids:
             return job_view(self.hosts.values(), log.job, log.node)
         return job_view(self.hosts.values(), job)

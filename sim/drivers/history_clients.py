@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from meshd.core import (
     Event,
     JobCancelled,
+    JobForgotten,
     JobRetried,
     JobSubmitted,
     LetterArrived,
@@ -47,6 +48,7 @@ from sim.history.entries import (
     ReadJob,
     ReadResults,
     ReceiveLetter,
+    RemoveJob,
     StartJob,
     Value,
 )
@@ -134,6 +136,8 @@ class HistoryClients:
                 self._letters.on_request(host, event)
             case JobSubmitted() | JobRetried() | JobCancelled():
                 self._jobs.on_request(host, event)
+            case JobForgotten(job=job, everywhere=True):
+                self._log.instant(host.name, RemoveJob(job))
 
 
 class _OpenRequests:

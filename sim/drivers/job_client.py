@@ -1,4 +1,4 @@
-"""The simulated client that submits, cancels and retries jobs under the `heap` driver.
+"""The simulated client that submits, cancels, retries and removes jobs under the `heap` driver.
 
 It makes the checks of `meshd/daemon/handlers/jobs.py` first. A request that a daemon would refuse,
 or whose node is down, has no effect.
@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from meshd.base.names import did_you_mean
-from meshd.core import JobCancelled, JobRetried
-from meshd.scheduler.jobs.attempts import RETRYABLE, next_attempt_id
+from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, next_attempt_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import NotFound
 from protocols.types import JobId, NodeId
@@ -20,8 +20,8 @@ from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
 from sim.outcomes.outcome import Arrival
-from sim.outcomes.recorder import JobLog
-from sim.scenario.actions import Cancel, Retry, Submit
+from sim.outcomes.recorder import JobLog, JobRemoval
+from sim.scenario.actions import Cancel, Remove, Retry, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.workload import stored_job
 from sim.world import World, submit_job
@@ -38,6 +38,7 @@ class JobClient:
             Submit: self._submit,
             Cancel: self._cancel,
             Retry: self._retry,
+            Remove: self._remove,
         }
         """The handler of each action type that the client can perform."""
 
@@ -108,6 +109,23 @@ class JobClient:
         world.recorder.jobs.setdefault(key, attempt_log)
         world.inject(host, JobRetried(view.job))
         return key
+
+    def _remove(self, action: Remove) -> None:
+        """Remove all attempts at a job, and keep their last states for the run's outcome."""
+        world = self._world
+        log = world.recorder.jobs[self._key_of(action.job)]
+        host = world.host(world.name_of(log.node))
+        latest = _latest_attempt(host, log)
+        if latest is None or latest.row.status is JobStatus.RUNNING:
+            return
+        scheduler = host.running.scheduler
+        if scheduler.removals.may_be_running(log.job, host.local_time(world.now)):
+            return
+        for view in filter(None, map(scheduler.find, attempt_ids(log.job))):
+            nodes = (view.sink, *scheduler.replicator.members_of(view.job))
+            if attempt := world.recorder.jobs.get(world.recorder.job_key(view.job, host.id)):
+                attempt.removal = JobRemoval(world.now, host.incarnation, view, nodes)
+        world.inject(host, JobForgotten(log.job, everywhere=True))
 
     def _key_of(self, job: str) -> JobId:
         """Return the recorder's key of the first job that has this id or name.

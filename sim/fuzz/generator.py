@@ -32,6 +32,7 @@ from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
+from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.sky_updates import SkyUpdateScenario
 from sim.fuzz.topologies import (
@@ -96,6 +97,14 @@ class GeneratedScenario:
 
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
+    drawn = _generate_without_removal(seed)
+    if seed % CLUSTER_FIRST_SEED < REMOVALS_FIRST_SEED:
+        return drawn
+    scenario = with_removal(random_stream(seed, "removals"), drawn.scenario)
+    return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
+
+
+def _generate_without_removal(seed: int) -> GeneratedScenario:
     if seed >= UNATTENDED_FIRST_SEED:
         return _generate_unattended_scenario(seed)
     rng = random_stream(seed, "passes")

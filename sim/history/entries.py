@@ -50,6 +50,12 @@ class CancelJob(_Value, frozen=True, tag="cancel"):
     attempt: int = 1
 
 
+class RemoveJob(_Value, frozen=True, tag="remove"):
+    """A request to remove an ended job, after which no node has to keep it or its results."""
+
+    job: str
+
+
 class ReadGuardians(_Value, frozen=True, tag="read-guardians"):
     """A request for a job's guardians. Make it before a disk is lost, because they change."""
 
@@ -161,6 +167,7 @@ class InjectFault(_Value, frozen=True, tag="fault"):
 Value: TypeAlias = (
     StartJob
     | CancelJob
+    | RemoveJob
     | ReadGuardians
     | ReadJob
     | ReadResults

@@ -12,6 +12,7 @@ from sim.history.entries import (
     ReadGuardians,
     ReadJob,
     ReadResults,
+    RemoveJob,
     StartJob,
 )
 from sim.history.operations import (
@@ -73,8 +74,13 @@ class _Job:
                 yield anomaly(KEPT, what, submit)
             if submit.is_ok:
                 yield from self._second_end(submit, waive)
-            if submit.is_ok and self._must_survive(submit):
+            if submit.is_ok and self._must_survive(submit) and not self._may_be_removed:
                 yield from self._outcome(submit)
+
+    @property
+    def _may_be_removed(self) -> bool:
+        removals = self.operations.all(RemoveJob)
+        return any(each.value.job == self.name and each.type != "fail" for each in removals)
 
     def _must_survive(self, submit: Operation[StartJob]) -> bool:
         """Return whether the disks that were lost leave an accepted job within its fault model."""

@@ -34,6 +34,7 @@ from sim.invariants.outputs import PublishedOutputs
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
+from sim.invariants.removals import RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
@@ -75,6 +76,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StandingResults,
     StandingOutcomes,
     RevokedJobs,
+    RemovedJobs,
     OperatorSeparation,
     JobDurability,
     FailureIsolation,

@@ -102,7 +102,9 @@ class JobSurvival:
         """Check that an accepted job has ended as it should, and that its results are correct."""
         is_kept = not log.is_strict or log.durable_among > 0
         require(is_kept, "a strict submission is accepted only when it is durable", log.job)
-        view = job_view(self._remaining, log.job, log.node)
+        view = log.removal.view if log.removal else job_view(self._remaining, log.job, log.node)
+        if log.removal and log.removal.view.row.status is JobStatus.UNKNOWN:
+            return  # Its user has given it up without waiting for its true state.
         is_over = view is not None and view.row.status is not JobStatus.RUNNING
         if not is_over and waive(self._reached, Waiver.LOST_MAJORITY, not has_majority):
             return
@@ -153,7 +155,8 @@ class JobSurvival:
                 self._reached, Waiver.UNVERIFIED_RESULT, shard.index in unchecked
             )
             require(is_right, "a result is correct for its inputs", view.job, shard)
-            self._check_stored(view, shard.index, expected, shard.index in unchecked)
+            if log.removal is None:
+                self._check_stored(view, shard.index, expected, shard.index in unchecked)
 
     def _check_stored(self, view: JobView, shard: int, expected: Cid, is_unchecked: bool) -> None:
         sink = self._simulator.host_of(view.sink)

@@ -297,6 +297,7 @@ class JobLog:
     """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False
     """Whether a client has asked the job's coordinator to cancel it."""
+    removal: JobRemoval | None = None
     sink: str = ""
     """Name of the node to which the job's results were to go when it was submitted."""
     expected: dict[int, Instant] = field(default_factory=dict)
@@ -467,3 +468,16 @@ def packets_held_on(rows: Mapping[str, bytes]) -> tuple[PacketId, ...]:
 def packets_held_at(host: Host) -> tuple[PacketId, ...]:
     """Return the ids of the packets in a host's custody, read from its disk if its node is down."""
     return packets_held_by(host.node) if host.node else packets_held_on(host.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class JobRemoval:
+    """A client's request to remove a job, which the job's origin has not refused."""
+
+    at: Instant
+    incarnation: int
+    """The run of the origin that got the request."""
+    view: JobView
+    """The job's last state."""
+    nodes: tuple[NodeId, ...]
+    """The job's sink and guardians."""

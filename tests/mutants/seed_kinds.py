@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
-from sim.scenario.actions import Cut, MapCalls, Revoke, Serve, StopModel
+from sim.scenario.actions import Cut, MapCalls, Remove, Revoke, Serve, StopModel
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +59,7 @@ EXECUTORS = SeedKind(action=MapCalls)
 FLEETS = SeedKind(passes=True)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)
+REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)
 SERVICES = SeedKind(action=Serve)

@@ -96,6 +96,14 @@ def test_a_cancelled_job_is_completed_by_its_retry() -> None:
     ]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("at", "results"), [("4s", 2), ("15s", 0)])
+def test_only_an_ended_job_is_removed_and_it_keeps_its_outcome(at: str, results: int) -> None:
+    world, outcome = run(ring(JOB | {"to": "c"}, {"at": at, "do": "remove"}))
+    assert len(world.node("c").scheduler.sink.rows) == results
+    assert outcome.jobs[0].status == "completed"
+
+
 def test_a_request_about_an_unknown_job_is_refused() -> None:
     with pytest.raises(ScenarioError, match="no job with the id or name 'jbo'"):
         run(ring(JOB, {"at": "4s", "do": "cancel", "job": "jbo"}))

@@ -52,6 +52,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     },
     "submit": [JOB],
     "cancel": [JOB, {"do": "cancel"}],
+    "remove": [JOB, {"do": "cancel"}, {"do": "remove"}],
     "retry": [JOB, {"do": "cancel", "job": "job-1"}, {"do": "retry"}],
     "serve": [{"do": "serve", "from": "a", "every": "1s"}],
     "standing": [STANDING],

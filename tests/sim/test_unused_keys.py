@@ -42,6 +42,7 @@ ALWAYS_USED = {
     "hardware": "nodes",
     "cancel": "job",
     "retry": "job",
+    "remove": "job",
     "serve": "name turns every estimate_s program_bytes",
     "publish": "name size_bytes urgent",
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"

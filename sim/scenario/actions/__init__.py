@@ -70,6 +70,7 @@ from sim.scenario.actions.workload import (
     Ping,
     Post,
     Publish,
+    Remove,
     Retry,
     Send,
     Serve,
@@ -111,6 +112,7 @@ __all__ = [
     "Reboot",
     "Recover",
     "RegionalAction",
+    "Remove",
     "Renew",
     "Restart",
     "Restore",
@@ -142,6 +144,7 @@ Action: TypeAlias = (
     | Submit
     | Cancel
     | Retry
+    | Remove
     | Serve
     | Publish
     | Standing

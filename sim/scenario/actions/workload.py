@@ -142,6 +142,10 @@ class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
     """An action that starts the next attempt at a failed or cancelled job, at its origin."""
 
 
+class Remove(_JobAction, frozen=True, kw_only=True, tag="remove"):
+    """An action that removes an ended job and its results, like `meshd job rm` at its origin."""
+
+
 class Serve(TimedAction, frozen=True, kw_only=True, tag="serve"):
     """An action that starts a stateful service, managed by the node `from`.
 

@@ -1,0 +1,37 @@
+"""The action that removes a job, its invariant, and its place in the swarm."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from meshd.network.retries import RetryQueue
+from sim.fuzz import generator
+from sim.fuzz.removals import REMOVALS_FIRST_SEED
+from sim.scenario.actions import Remove
+from tests.stored_scenarios import StoredScenario
+
+RETURNING_SINK = Path(__file__).parents[1] / "mutants/scenarios/removal-ignored.toml"
+
+pytestmark = pytest.mark.long
+
+
+def test_the_invariant_finds_a_removal_that_waits_for_its_backoff(monkeypatch):
+    stored = StoredScenario.from_file(RETURNING_SINK)
+    result = stored.run()
+    assert (result.details, result.reached["a job was removed"]) == ("", 1)
+    monkeypatch.setattr(RetryQueue, "on_event", lambda *_: None)
+    assert stored.run().violated == "a removed job is deleted everywhere"
+
+
+@pytest.mark.parametrize("first", [0, 500_000, 1_000_000, 2_000_000])
+def test_each_range_of_seeds_draws_removals_and_keeps_its_other_draws(first, monkeypatch):
+    seeds = range(first + REMOVALS_FIRST_SEED, first + REMOVALS_FIRST_SEED + 4)
+    drawn = [generator.generate_scenario(seed).scenario for seed in seeds]
+    assert any(Remove in map(type, scenario.timeline) for scenario in drawn)
+    monkeypatch.setattr(generator, "with_removal", lambda _, scenario: scenario)
+    for seed, scenario in zip(seeds, drawn, strict=True):
+        others = tuple(each for each in scenario.timeline if type(each) is not Remove)
+        assert replace(scenario, timeline=others) == generator.generate_scenario(seed).scenario
