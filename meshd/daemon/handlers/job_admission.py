@@ -22,7 +22,7 @@ from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.security import find_operator
 from meshd.host.jobfiles import validate
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX, is_divisible
+from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
@@ -100,12 +100,6 @@ def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:
     limit = f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only"
     if context.node.scheduler.host is None:  # Only child jobs can have more.
         return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
-    if not is_divisible(spec):
-        settings = (
-            "stages, verify, live output, publish, published inputs, placement.nodes or "
-            "placement.spread"
-        )
-        return [f"{limit} without {settings}; submit several jobs"]
     if (size := len(msgspec.msgpack.encode(spec))) > SPLIT_BYTES_MAX:
         most = f"at most {SPLIT_BYTES_MAX:,} can be replicated"
         return [f"its shards take {size:,} bytes to describe, and {most}; submit several jobs"]
