@@ -203,7 +203,9 @@ def _submit(
         complete(built)
     if "input" in keys:
         built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
-    if len(built.spec["shards"]) == 1 and all(
+    # The result of a job that publishes is the listing of its files, not what the program prints.
+    prints_result = len(built.spec["shards"]) == 1 and not keys.get("publish")
+    if prints_result and all(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):
         built.spec["live_output"] = True

@@ -199,3 +199,10 @@ def test_a_run_that_cannot_publish_everything_publishes_nothing(home: Path, opti
     run = meshd("job", "run", "--publish", "none", *options, "--", *command, MESHD_HOME=str(home))
     assert run.code and code in run.err
     assert Mesh(home).files("none")["files"] == []
+
+
+def test_a_run_that_publishes_prints_only_its_listing_to_a_pipe(home: Path):
+    command = ("sh", "-c", "printf '%s%s' chat ter; sleep 0.5; touch out/made")
+    run = meshd("job", "run", "--publish", "slow", "--", *command, MESHD_HOME=str(home))
+    assert run.code == 0, run.err
+    assert "made" in run.out and "chatter" not in run.out
