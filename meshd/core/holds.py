@@ -29,6 +29,8 @@ class OwnerKind(StrEnum):
     """A stored or arriving checkpoint of a job that this node coordinates."""
     GUARDIAN = "guarded-job"
     """The blobs that a guardian needs to take a job over."""
+    ARRIVING_COPY = "arriving-copy"
+    """The blobs of a job that a guardian is fetching at present."""
     SHARD = "shard"
     """The inputs, checkpoints and outputs of a shard that this node has accepted."""
     CHILD = "child-job"

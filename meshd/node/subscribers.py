@@ -171,7 +171,7 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table.get(kind, ()), Part.ROLL_CALLS)
     for kind in (Started, SkyStatementAccepted, BlobDamaged, BlobStored, BlobFailed, LinkReady):
         table[kind] = (*table.get(kind, ()), Part.SKY)
-    for kind in (Started, PayloadArrived, BlobStored, BlobFailed, BlobUnwanted):
+    for kind in (Started, PayloadArrived, BlobStored, BlobFailed):
         table[kind] = (*table[kind], Part.PUBLICATIONS)
     for kind in (BlobStored, BlobDamaged):
         table[kind] = (*table[kind], Part.FILES)

@@ -23,8 +23,8 @@ from meshd.apps.serving.routes import ModelsApi
 from meshd.apps.serving.serving import Serving
 from meshd.core import (
     BlobFailed,
+    BlobsHeld,
     BlobStored,
-    BlobWanted,
     Effect,
     Event,
     JobSubmitted,
@@ -233,8 +233,8 @@ class _HeapDriver(Driver):
 
     def post(self, event: Event) -> None:
         if self._host.node is self.node:  # Tasks still clean up after a crash.
-            if isinstance(event, BlobWanted):
-                self._host.model_blobs.add(event.cid)
+            if isinstance(event, BlobsHeld):
+                self._host.model_blobs.update(event.cids)
             self._world.post(self._host, event)
 
     async def submit(self, event: Event) -> None:

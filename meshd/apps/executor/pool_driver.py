@@ -13,12 +13,11 @@ import trio
 
 from meshd.apps.executor.pool import REVIEW_NS, ExecutorPool, PoolEffect, PoolHost, PoolTime
 from meshd.apps.executor.schema import ExecutorDemand, ExecutorReport, OpenExecutorRequest
-from meshd.core import BlobUnwanted, BlobWanted, JobSubmitted
+from meshd.core import BlobsHeld, JobSubmitted, OwnerKind
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import reclaim_blobs
 from meshd.daemon.handlers.job_placement import assess_nodes
 from meshd.daemon.tasks import task_group
-from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Cid, NodeId
@@ -98,12 +97,12 @@ class PoolDriver:
         if cid not in self._pinned and not self.pool.is_closing:
             self._pinned.add(cid)
             reclaim_blobs(self._context, [cid])
-            self._context.driver.post(BlobWanted(cid, self._context.me, FETCH_NS))
+            self._context.driver.post(BlobsHeld(OwnerKind.EXECUTOR, (self.pool.name, cid), (cid,)))
 
     def unpin(self, cid: Cid) -> None:
         if cid in self._pinned:
             self._pinned.remove(cid)
-            self._context.driver.post(BlobUnwanted(cid))
+            self._context.driver.post(BlobsHeld(OwnerKind.EXECUTOR, (self.pool.name, cid), ()))
 
     def on_stream(self, stream: MeshStream | WorkerPipe, run: str) -> bool:
         """Accept the stream of a worker that has started, and return whether it was expected."""

@@ -6,9 +6,10 @@ import trio
 
 from meshd.apps.executor.fetches import FetchSplitter
 from meshd.apps.executor.worker.frames import HEADER, FrameKind, raw_frame
-from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
+from meshd.core import BlobFailed, BlobStored, BlobWanted, OwnerKind
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.holding import holding
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.stream import SEGMENT_BYTES_MAX
@@ -73,21 +74,14 @@ class WorkerPipe:
         def concerned(notification: Notification) -> bool:
             return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
 
-        is_pinned = True
-        with driver.subscribe(concerned) as subscription:
-            try:
-                driver.post(BlobWanted(cid, self.node, FETCH_NS))
-                while (size := blobs.size(cid)) is None:
-                    if isinstance(end := await subscription.next(), BlobFailed):
-                        is_pinned = False
-                        message = f"the node cannot fetch the stored value {cid} [{end.code}]"
-                        return await self._pipe.send_all(
-                            raw_frame(FrameKind.NO_BLOB, message.encode())
-                        )
-                await self._copy_blob(cid, size)
-            finally:
-                if is_pinned:
-                    driver.post(BlobUnwanted(cid))
+        kind = OwnerKind.EXECUTOR
+        with driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
+            driver.post(BlobWanted(cid, self.node, FETCH_NS, owner=kind))
+            while (size := blobs.size(cid)) is None:
+                if isinstance(end := await subscription.next(), BlobFailed):
+                    message = f"the node cannot fetch the stored value {cid} [{end.code}]"
+                    return await self._pipe.send_all(raw_frame(FrameKind.NO_BLOB, message.encode()))
+            await self._copy_blob(cid, size)
 
     async def _copy_blob(self, cid: Cid, size: int) -> None:
         read = self._context.blobs.read

@@ -24,9 +24,9 @@ from meshd.apps.serving.logic.tombstones import (
     explanation_of,
 )
 from meshd.apps.serving.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FILE
-from meshd.apps.serving.model_workers import PATIENCE_NS, release_blobs
+from meshd.apps.serving.model_workers import PATIENCE_NS
 from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
-from meshd.core import BlobFailed, BlobWanted, Note
+from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
@@ -36,13 +36,23 @@ from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
 from protocols.serve import ControlState, ControlTerm
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 GROUPS_MAX = 256
 """Maximum number of models for which a daemon is a standby or retransmits a tombstone."""
 
 REFETCH_NS = 30 * SECOND
 """Real time after which a standby retries the fetch of a model's blob that has failed."""
+
+
+@dataclass(slots=True)
+class _HeldModel:
+    """The owner of a model's blobs on a member of its group."""
+
+    key: tuple[str, ...]
+    requests: int = 0
+    """Number of times that missing blobs were requested, each time from the next member."""
+    retry_at: Instant = 0
 
 
 class ControllerGroups:
@@ -68,11 +78,7 @@ class ControllerGroups:
         self._file = SavedFile(context.home / TERMS_FILE, list[SavedGroup], failures)
         self._saved: list[SavedGroup] = []
         self._tombstones_file = SavedFile(context.home / TOMBSTONES_FILE, list[Tombstone], failures)
-        self._pinned: dict[int, list[Cid]] = {}
-        self._stored: set[tuple[int, Cid]] = set()
-        """The pinned blobs that have arrived, each with its model."""
-        self._retry_at: dict[Cid, Instant] = {}
-        self._failures = 0
+        self._held: dict[int, _HeldModel] = {}
 
     def own(self) -> list[ControllerGroup]:
         """Return the groups of the models that were served from this daemon and not stopped."""
@@ -219,11 +225,10 @@ class ControllerGroups:
                 states = group.advance(view, real_now())
             outgoing += self._with_reason(group.term.model, states)
             if group.is_member:
-                self._pin_blobs(group)
-        for model in list(self._pinned):
+                self._hold_blobs(group)
+        for model in list(self._held):
             if model not in self.by_model or not self.by_model[model].is_member:
-                release_blobs(self._context, self._pinned.pop(model))
-                self._stored = {entry for entry in self._stored if entry[0] != model}
+                self._context.driver.post(BlobsHeld(OwnerKind.MODEL, self._held.pop(model).key, ()))
         return outgoing
 
     def save(self) -> None:
@@ -245,47 +250,25 @@ class ControllerGroups:
                 self._file.path.unlink()
             self._saved = saved
 
-    async def watch_fetches(self) -> None:
-        """Handle the failed fetches of blobs, until cancelled."""
-        with self._context.driver.subscribe(lambda each: isinstance(each, BlobFailed)) as failures:
-            while True:
-                if isinstance(failed := await failures.next(), BlobFailed):
-                    self._on_blob_failed(failed.cid)
-
-    def _on_blob_failed(self, cid: Cid) -> None:
-        """Schedule a retry for a blob whose fetch has failed, which has also dropped its pins."""
-        now = real_now()
-        self._retry_at = {each: at for each, at in self._retry_at.items() if at > now}
-        for model, pinned in self._pinned.items():
-            if cid in pinned and (model, cid) not in self._stored:  # A failed repair drops no pin.
-                pinned.remove(cid)
-                self._retry_at[cid] = now + REFETCH_NS
-                self._failures += 1
-
-    def _review_pin(self, model: int, cid: Cid) -> None:
-        """Note that a blob has arrived, or give up a damaged one so that it is fetched again."""
-        blobs = self._context.node.blobs
-        if cid in self._pinned[model] and cid in blobs.pins:
-            self._stored.add((model, cid))
-        elif (model, cid) in self._stored and blobs.repairs.is_beyond_repair(cid):
-            self._stored.remove((model, cid))
-            self._pinned[model].remove(cid)
-            release_blobs(self._context, [cid])
-
-    def _pin_blobs(self, group: ControllerGroup) -> None:
-        """Pin a model's blobs. Fetch missing ones from the controller, or after a failure from the
-        other members in turn.
-        """
+    def _hold_blobs(self, group: ControllerGroup) -> None:
+        """Hold a model's blobs, and fetch missing ones from the members, the controller first."""
         context = self._context
-        pinned = self._pinned.setdefault(group.term.model, [])
-        sources = [node for node in group.term.members if node != context.me] or [context.me]
-        for cid in group.deployment.spec.blobs:
-            self._review_pin(group.term.model, cid)
-            if cid not in pinned and real_now() >= self._retry_at.get(cid, 0):
-                pinned.append(cid)
-                source = sources[self._failures % len(sources)]
-                patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
-                context.driver.post(BlobWanted(cid, source, patience_ns, fallbacks=tuple(sources)))
+        blobs = context.node.blobs
+        spec = group.deployment.spec
+        kind = OwnerKind.MODEL
+        if (held := self._held.get(group.term.model)) is None:
+            held = self._held[group.term.model] = _HeldModel((spec.name, str(group.term.model)))
+            context.driver.post(BlobsHeld(kind, held.key, tuple(spec.blobs)))
+        missing = [cid for cid in spec.blobs if cid not in blobs.pins and not blobs.progress(cid)]
+        if not missing or real_now() < held.retry_at:
+            return
+        sources = tuple(node for node in group.term.members if node != context.me) or (context.me,)
+        source = sources[held.requests % len(sources)]
+        held.requests += 1
+        held.retry_at = real_now() + REFETCH_NS
+        patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
+        for cid in missing:
+            context.driver.post(BlobWanted(cid, source, patience_ns, fallbacks=sources, owner=kind))
 
 
 @dataclass(frozen=True, slots=True)

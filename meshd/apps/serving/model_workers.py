@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
 import trio
 
 from meshd.apps.serving.model_worker import ModelWorker, open_model_worker
-from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
+from meshd.core import BlobFailed, BlobStored, BlobWanted, OwnerKind
 from meshd.core.storage import DAMAGED
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.holding import holding
 from protocols import cid as cids
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import MINUTE, Cid, NodeId
@@ -44,7 +45,7 @@ async def model_worker_with(
     """
     names = [cids.check(cid, ProtocolError) for cid in files.values()]
     wanted = dict.fromkeys(names)
-    try:
+    with holding(context, OwnerKind.MODEL, wanted):
         await _fetch_verified(context, wanted, source)
         with context.blobs.using(*names) as paths:
             named = dict(zip(files, paths, strict=True))
@@ -54,14 +55,6 @@ async def model_worker_with(
                 opening = open_model_worker(context.home / FOLDER, named, context.sandbox)
             async with opening as worker:
                 yield worker
-    finally:
-        release_blobs(context, wanted)
-
-
-def release_blobs(context: DaemonContext, names: Iterable[Cid]) -> None:
-    """Tell the node that these blobs are no longer needed, undoing one `BlobWanted` for each."""
-    for cid in names:
-        context.driver.post(BlobUnwanted(cid))
 
 
 async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
@@ -78,7 +71,6 @@ async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], sourc
 
     await _fetch(context, wanted, source)
     if await is_damaged():
-        release_blobs(context, wanted)
         try:
             await _fetch(context, wanted, source)
         except MeshError as error:
@@ -92,8 +84,8 @@ async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], sourc
 async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
     """Request blobs from `source`, and wait until all of them are in the local store.
 
-    If a fetch fails, remove that blob from `wanted`, so that the caller does not release it, and
-    raise `MeshError`.
+    Raises:
+        MeshError: If a fetch fails.
     """
 
     def concerned(notification: Notification) -> bool:
@@ -102,9 +94,8 @@ async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId
     with context.driver.subscribe(concerned) as subscription:
         patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
         for cid in wanted:
-            context.driver.post(BlobWanted(cid, source, patience_ns))
+            context.driver.post(BlobWanted(cid, source, patience_ns, owner=OwnerKind.MODEL))
         while not all(map(context.blobs.has, wanted)):
             if isinstance(failed := await subscription.next(), BlobFailed):
-                del wanted[failed.cid]
                 message = f"the model cannot be fetched from {context.names.name_of(source)}"
                 raise MeshError(failed.code, message)

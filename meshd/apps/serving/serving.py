@@ -48,7 +48,6 @@ class Serving:
         shutil.rmtree(self._context.home / FOLDER, ignore_errors=True)  # Left over from a crash.
         self.controllers.restore()
         self._nursery.start_soon(self.controllers.run)
-        self._nursery.start_soon(self.controllers.groups.watch_fetches)
 
     def _on_ended(self, tombstone: Tombstone) -> None:
         """Stop this node's replicas and clients of a model, whoever controls them."""

@@ -10,7 +10,7 @@ from typing import Literal
 
 import trio
 
-from meshd.core import BlobFailed, BlobKept, BlobStored, BlobUnwanted, BlobWanted
+from meshd.core import BlobFailed, BlobKept, BlobStored, BlobWanted, OwnerKind
 from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
 from meshd.daemon.api.http import Download
@@ -26,6 +26,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.holding import holding
 from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.disk_space import blob_too_large, disk_full
 from protocols import cid as cids
@@ -198,30 +199,25 @@ class BlobsApi:
         def concerned(notification: Notification) -> bool:
             return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
 
-        wanted = True
+        kind = OwnerKind.DOWNLOAD
         rate = _Rate()
-        with self._driver.subscribe(concerned) as subscription:
-            self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS))
-            try:
-                while not await self._is_intact(cid):
-                    end: Notification | None = None
-                    with trio.move_on_after(PROGRESS_S):
-                        end = await subscription.next()
-                    if isinstance(end, BlobFailed):
-                        wanted = False
-                        yield self._progress(cid, rate, "failed", end.code)
-                        return
-                    if not isinstance(end, BlobStored):
-                        yield self._progress(cid, rate, "progress")
-                row = self._progress(cid, rate, "stored")
-                began = trio.current_time()
-                # Repeat the last report: writing it fails once the client has disconnected.
-                while trio.current_time() < began + HELD_S:
-                    yield row
-                    await trio.sleep(1.0)
-            finally:
-                if wanted:
-                    self._driver.post(BlobUnwanted(cid))
+        with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
+            self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind))
+            while not await self._is_intact(cid):
+                end: Notification | None = None
+                with trio.move_on_after(PROGRESS_S):
+                    end = await subscription.next()
+                if isinstance(end, BlobFailed):
+                    yield self._progress(cid, rate, "failed", end.code)
+                    return
+                if not isinstance(end, BlobStored):
+                    yield self._progress(cid, rate, "progress")
+            row = self._progress(cid, rate, "stored")
+            began = trio.current_time()
+            # Repeat the last report: writing it fails once the client has disconnected.
+            while trio.current_time() < began + HELD_S:
+                yield row
+                await trio.sleep(1.0)
 
     async def _is_intact(self, cid: Cid) -> bool:
         try:

@@ -65,14 +65,14 @@ def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
 
 
 def reclaim_blobs(context: DaemonContext, cids: Iterable[Cid]) -> None:
-    """Tell the node of stored blobs again, directly before posting the event that pins them.
+    """Tell the node of stored blobs again, directly before posting the event that holds them.
 
-    An upload adds no pin to a blob that other work has pinned. If that work has ended since, the
+    An upload adds no hold to a blob that other work holds. If that work has ended since, the
     node has released the blob and takes it for missing, although the store still caches it.
     """
-    pins = context.node.blobs.pins.counts
+    pins = context.node.blobs.pins
     for cid in cids:
-        is_fresh = pins.get(cid) == 0  # Its grace period protects it.
+        is_fresh = cid in pins and cid not in pins.holds  # Its grace period protects it.
         if not is_fresh and (size := context.blobs.retain(cid)) is not None:
             context.driver.post(BlobStored(cid, size))
 

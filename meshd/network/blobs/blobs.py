@@ -39,15 +39,15 @@ from meshd.network.blobs.choice import SOURCE_FAULTS, Reach, SourceChoice, Sourc
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.fetch import BlobFetch, FetchProgress, is_whole_piece
 from meshd.network.blobs.pins import PinSet
+from meshd.network.blobs.queues import FetchQueues
 from meshd.network.blobs.released import ReleasedBlobs
 from meshd.network.blobs.repairs import Repairs
 from meshd.network.blobs.requests import PieceRequests
 from meshd.network.blobs.server import BlobServer
 from meshd.network.blobs.sources import BlobSource
 from meshd.network.blobs.waiters import Waiters
-from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.blob import Chunk, Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
@@ -92,46 +92,28 @@ After any other failure the partial blob is kept, and a later fetch resumes from
 class Blobs:
     """State machine that fetches the blobs this node needs and serves the blobs that it holds.
 
-    It has one `BlobFetch` per blob being fetched, a `BlobSource` that schedules the fetches from
-    each node, a `BlobServer` that answers requests, and a `PinSet` that counts references to stored
-    blobs.
+    It reconciles the `Holds` with the stored blobs in the `PinSet`: it fetches what an owner asks
+    for, has `Repairs` replace what is lost, and releases what nobody holds. Each `BlobFetch` waits
+    in the `FetchQueues`, and a `BlobServer` answers other nodes.
     """
 
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
         self._server = BlobServer(me, router)
-        self._rates = RouteRates(me, router)
         self.pins = PinSet(router.steady)
         self.holds = self.pins.holds
-        self._fetches: dict[Cid, BlobFetch] = {}
-        self._running: dict[Cid, BlobFetch] = {}
-        """The fetches that have timers: those that their source has chosen, and pushed blobs."""
-        self._pushes: set[Cid] = set()
-        """The pushed blobs that are being written, which are in no source's queue."""
-        self._unwanted: dict[Cid, BlobFetch] = {}
-        """The fetches that continue only because other nodes wait for them."""
-        self._sources: dict[NodeId, BlobSource] = {}
-        self._changed: dict[NodeId, None] = {}
-        """The sources at which the current event may have changed which fetches should run."""
-        self._review_at: Instant | None = None
-        """The earliest time at which the contact with any source has to be predicted anew."""
+        self._queues = FetchQueues(me, router, self._run)
+        self._fetches = self._queues.fetches
+        self._running = self._queues.running
+        self._sources = self._queues.sources
         self._requests = PieceRequests(me, router, self._sources, self._running)
-        self._costs = SourceCosts(me, router, self._backlog_bytes)
+        self._costs = SourceCosts(me, router, self._queues.backlog_bytes)
         self._waiters = Waiters()
         self.repairs = Repairs(me, router, self.pins, self._costs, self._fetches)
         self.released = ReleasedBlobs(router, self.pins)
         self._ahead_ns = router.steady.ahead_ns
-        router.link_load.awaited_bytes = self._awaited_bytes
-
-    def _backlog_bytes(self, node: NodeId, priority: int) -> int:
-        return self._sources[node].awaited_bytes(priority) if node in self._sources else 0
-
-    def _awaited_bytes(self, node: NodeId, priority: int, at: Instant) -> int:
-        source = self._sources.get(node)
-        if source is None or not source.is_in_gap or TRANSFER.is_gap(at - source.window.begin):
-            return 0
-        return source.awaited_bytes(priority)
+        router.link_load.awaited_bytes = self._queues.awaited_bytes
 
     def view(self) -> tuple[FetchProgress, ...]:
         """Return the progress of every running or queued fetch, sorted by CID."""
@@ -175,7 +157,7 @@ class Blobs:
                 fetch.until += jump_ns
         effects = self._handle(event, now)
         self.released.observe(effects, now)
-        return effects + self._schedule(now) if self._changed else effects
+        return effects + self._schedule(now) if self._queues.changed else effects
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -209,8 +191,10 @@ class Blobs:
         running = self._running.values()
         times = [min(p.again_at for p in f.asked.values()) for f in running if f.asked]
         times += [fetch.until for fetch in running]
-        times += [fetch.awaited_until for fetch in self._unwanted.values()]
-        times += [at for at in (self.pins.next_deadline(), self._review_at) if at is not None]
+        times += [fetch.awaited_until for fetch in self._queues.unwanted.values()]
+        times += [
+            at for at in (self.pins.next_deadline(), self._queues.review_at) if at is not None
+        ]
         return min(times, default=None)
 
     # --- wants ------------------------------------------------------------------------------------
@@ -241,7 +225,7 @@ class Blobs:
         fetch.wants = int(counts)
         self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
-        fetch.has_begun = self._enqueue(fetch, now).is_in_gap
+        fetch.has_begun = self._queues.enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
 
     def _is_wanted(self, fetch: BlobFetch) -> bool:
@@ -260,18 +244,18 @@ class Blobs:
         in contact for a fallback, which that source may be about to refer to this node.
         """
         fetch.wants += wanted.owner is OwnerKind.UNNAMED and not wanted.repairs
-        self._unwanted.pop(fetch.cid, None)
+        self._queues.unwanted.pop(fetch.cid, None)
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
         fetch.idle_ns = 0
         fetch.is_extended = False
         fetch.queued_at = now
-        self._raise_priority(fetch, wanted.priority, now)
+        self._queues.raise_priority(fetch, wanted.priority, now)
         choice = fetch.choice
         if not choice.add(wanted, self._me):
             self._leave_doubtful_fallback(fetch, wanted, now)
             return []
-        if fetch.cid in self._pushes:
+        if fetch.cid in self._queues.pushes:
             fetch.source = choice.named
             return []
         if choice.has_answered:
@@ -282,7 +266,7 @@ class Blobs:
             return []
         is_in_contact = self._costs.reach(fetch.source, now) == Reach.IN_CONTACT
         if not (is_in_contact and choice.is_fallback(best)):
-            self._move(fetch, best, now)
+            self._queues.move(fetch, best, now)
         return []
 
     def _leave_doubtful_fallback(self, fetch: BlobFetch, wanted: BlobWanted, now: Instant) -> None:
@@ -293,21 +277,11 @@ class Blobs:
         """
         choice = fetch.choice
         is_doubtful = choice.is_fallback(fetch.source) and fetch.source not in wanted.fallbacks
-        if not is_doubtful or choice.has_answered or fetch.cid in self._pushes:
+        if not is_doubtful or choice.has_answered or fetch.cid in self._queues.pushes:
             return
         is_usable = choice.named not in choice.failed and self._has_room_for(choice.named)
         if is_usable and self._costs.reach(choice.named, now) == Reach.IN_CONTACT:
-            self._move(fetch, choice.named, now)
-
-    def _raise_priority(self, fetch: BlobFetch, priority: int, now: Instant) -> None:
-        if priority <= fetch.priority:
-            return
-        is_queued = fetch.cid not in self._pushes
-        if is_queued:
-            self._dequeue(fetch)
-        fetch.priority = priority
-        if is_queued:
-            self._enqueue(fetch, now, is_first=fetch.cid in self._running)
+            self._queues.move(fetch, choice.named, now)
 
     def _on_holds(self, event: Event, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -318,10 +292,14 @@ class Blobs:
                 else:
                     self.pins.drop_unnamed(cid)
                 return [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+            case BlobsHeld(kind=kind, key=key, cids=cids):
+                self.holds.declare(kind, key, cids)
             case BlobKept(cid=cid, kept=kept):
                 effects = self.pins.keep(cid, is_kept=kept)
         for cid in self.holds.changed:
             effects += [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+            if cid in self.holds.lost and not self.pins.was_damaged(cid):
+                effects += self.repairs.on_vanished(cid)
         self.holds.changed.clear()
         return effects
 
@@ -330,12 +308,12 @@ class Blobs:
         if fetch is None or self._is_wanted(fetch):
             return []
         if fetch.received_bytes > CHUNK_BYTES_MAX and now < fetch.awaited_until:
-            self._unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.
+            self._queues.unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.
             return []
         return self._abandon(cid, now)
 
     def _abandon(self, cid: Cid, now: Instant) -> list[Effect]:
-        self._remove(cid)
+        self._queues.remove(cid)
         return [CloseBlob(cid, keep=True), *self._answer_waiters(cid, now)]
 
     def _on_made(self, event: ShardFinished | ShardCheckpointed, now: Instant) -> list[Effect]:
@@ -348,11 +326,13 @@ class Blobs:
         return [effect for cid, _ in made for effect in self._on_output(cid, now)]
 
     def _on_output(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Pin a blob that a local shard has produced, and complete any fetch of the same blob."""
-        fetch = self._remove(cid)
-        self.pins.put(cid, 1 + (fetch.wants if fetch else 0), now)
+        """Record a blob that a local shard has produced, and complete any fetch of it."""
+        fetch = self._queues.remove(cid)
+        is_awaited = cid in self.holds.owners and cid not in self.pins
+        self.pins.put(cid, fetch.wants if fetch else 0, now)
+        self.holds.review(cid)
         if fetch is None:
-            return []
+            return [BlobStored(cid, 0)] if is_awaited else []
         return [CloseBlob(cid, keep=False), *self._answer_waiters(cid, now), BlobStored(cid, 0)]
 
     # --- changes of source ------------------------------------------------------------------------
@@ -360,15 +340,6 @@ class Blobs:
     def _best_source(self, fetch: BlobFetch, now: Instant) -> NodeId | None:
         ranked = self._costs.ranked(fetch.choice, fetch.priority, fetch.size, now)
         return next(filter(self._has_room_for, ranked), None)
-
-    def _move(self, fetch: BlobFetch, node: NodeId, now: Instant) -> None:
-        """Continue a fetch from another source, with the pieces and the idle time that it has."""
-        has_run = self._running.pop(fetch.cid, None) is not None
-        if has_run:
-            fetch.suspend(now)
-        self._dequeue(fetch)
-        fetch.move_to(node, now)
-        self._enqueue(fetch, now, is_first=has_run)
 
     def _pass_over(self, fetch: BlobFetch, now: Instant) -> bool:
         """Leave a silent or stalled source if an untried one is in contact; return whether so."""
@@ -379,7 +350,7 @@ class Blobs:
             return False
         if self._costs.reach(best, now) != Reach.IN_CONTACT:
             return False
-        self._move(fetch, best, now)
+        self._queues.move(fetch, best, now)
         fetch.idle_ns = 0
         return True
 
@@ -394,7 +365,7 @@ class Blobs:
                 continue
             # A move would abandon the requests that relays are carrying.
             if is_cut_off or self._costs.reach(best, now) == Reach.IN_CONTACT:
-                self._move(fetch, best, now)
+                self._queues.move(fetch, best, now)
 
     def _give_up_source(self, fetch: BlobFetch, code: str, now: Instant) -> list[Effect]:
         """Continue a fetch whose source has failed from the best other one, or else fail it."""
@@ -402,15 +373,15 @@ class Blobs:
         choice = fetch.choice
         is_local = code not in (*SOURCE_FAULTS, *UNTRUSTED, ENCRYPTION_REQUIRED)
         choice.failed[fetch.source] = code
-        is_final = cid in self._pushes or (is_local and fetch.source == choice.named)
+        is_final = cid in self._queues.pushes or (is_local and fetch.source == choice.named)
         is_final = is_final or code == "store-failed"  # It may pass, so the pieces are kept.
         best = None if is_final else self._best_source(fetch, now)
         closed = CloseBlob(cid, keep=code not in UNTRUSTED and not (is_local and best))
         if best is None:
-            self._remove(cid)
+            self._queues.remove(cid)
             failure = BlobFailed(cid, choice.final_code(code))
             return [closed, *self._answer_waiters(cid, now), failure]
-        self._move(fetch, best, now)
+        self._queues.move(fetch, best, now)
         fetch.idle_ns = 0
         fetch.is_extended = False
         if closed.keep:
@@ -419,81 +390,16 @@ class Blobs:
         return [closed]
 
     def _restart(self, fetch: BlobFetch, now: Instant) -> None:
-        self._remove(fetch.cid)
+        self._queues.remove(fetch.cid)
         again = fetch.restarted()
-        self._enqueue(again, now, is_first=True)
+        self._queues.enqueue(again, now, is_first=True)
         if not self._is_wanted(again):
-            self._unwanted[again.cid] = again
+            self._queues.unwanted[again.cid] = again
 
     # --- queues -----------------------------------------------------------------------------------
 
-    def _enqueue(self, fetch: BlobFetch, now: Instant, *, is_first: bool = False) -> BlobSource:
-        """Add a fetch to the queue of its source, and return the source."""
-        source = self._sources.get(fetch.source)
-        if source is None:
-            source = BlobSource(fetch.source, self._router, self._rates, now)
-            self._sources[fetch.source] = source
-            self._note_review(source)
-        source.add(fetch, is_first=is_first)
-        fetch.queued_at = now
-        if fetch.cid in self._running:
-            source.running[fetch.cid] = fetch
-        if fetch.cid in self._running or fetch.opened:
-            source.opened[fetch.cid] = fetch
-        self._fetches[fetch.cid] = fetch
-        self._changed[fetch.source] = None
-        return source
-
-    def _dequeue(self, fetch: BlobFetch) -> None:
-        self._sources[fetch.source].remove(fetch)
-        self._changed[fetch.source] = None
-
-    def _remove(self, cid: Cid) -> BlobFetch | None:
-        """Remove a running or queued fetch and return it, or return None if there is none."""
-        fetch = self._fetches.pop(cid, None)
-        self._running.pop(cid, None)
-        self._unwanted.pop(cid, None)
-        if cid in self._pushes:
-            self._pushes.remove(cid)
-        elif fetch is not None:
-            self._dequeue(fetch)
-        return fetch
-
     def _schedule(self, now: Instant) -> list[Effect]:
-        """Start and suspend fetches at the sources that have changed, and drop idle sources."""
-        effects: list[Effect] = []
-        for node in self._changed:
-            source = self._sources[node]
-            effects += self._run_chosen(source, now)
-            if source.is_empty:
-                del self._sources[node]
-        self._changed = {}
-        if not self._sources:
-            self._review_at = None
-        return effects
-
-    def _run_chosen(self, source: BlobSource, now: Instant) -> list[Effect]:
-        """Run the fetches that a source chooses, and suspend its others.
-
-        A suspended fetch still takes the pieces that it has requested. In a gap it also closes its
-        partial blob, because the store can keep only a few of them open.
-        """
-        chosen = {fetch.cid: fetch for fetch in source.chosen(FROM_ONE_MAX)}
-        for cid in source.running:
-            if cid not in chosen:
-                self._running.pop(cid).suspend(now)
-        effects: list[Effect] = []
-        if source.is_in_gap:
-            for cid, fetch in source.opened.items():
-                fetch.close()
-                effects.append(CloseBlob(cid, keep=True))
-            source.opened = {}
-        for cid, fetch in chosen.items():
-            if cid not in self._running:
-                self._running[cid] = source.opened[cid] = fetch
-                effects += self._run(fetch, now)
-        source.running = chosen
-        return effects
+        return self._queues.schedule(FROM_ONE_MAX, now)
 
     def _run(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         fetch.run(now)
@@ -503,18 +409,14 @@ class Blobs:
 
     def _review(self, now: Instant) -> None:
         """Predict anew the contact with each source whose prediction has ended."""
-        self._review_at = None
+        self._queues.review_at = None
         self._costs.forget_routes()
         for node, source in list(self._sources.items()):
             if source.review_at is not None and source.review_at <= now:
                 source.review(now)
-                self._changed[node] = None
+                self._queues.changed[node] = None
                 self._leave_if_unreachable(source, now)
-            self._note_review(source)
-
-    def _note_review(self, source: BlobSource) -> None:
-        times = (self._review_at, source.review_at)
-        self._review_at = min((at for at in times if at is not None), default=None)
+            self._queues.note_review(source)
 
     # --- disk -------------------------------------------------------------------------------------
 
@@ -533,7 +435,7 @@ class Blobs:
                 fetch.on_written(offset, length)
                 return self._request_more(fetch, now)
             case BlobRejected(cid=cid) if not self._is_wanted(fetch):
-                self._remove(cid)
+                self._queues.remove(cid)
                 return self._answer_waiters(cid, now)
             case BlobRejected() if fetch.is_restarting and not fetch.pushed:
                 return []  # the piece belonged to the discarded partial blob
@@ -550,11 +452,11 @@ class Blobs:
         if fetch.cid not in self._sources[fetch.source].opened:  # it has yet to start or resume
             fetch.close()
             return [] if event.size is None else [CloseBlob(fetch.cid, keep=True)]
-        self._changed[fetch.source] = None
+        self._queues.changed[fetch.source] = None
         return self._request_more(fetch, now)
 
     def _on_stored(self, cid: Cid, size: int, now: Instant) -> list[Effect]:
-        fetch = self._remove(cid)
+        fetch = self._queues.remove(cid)
         self.pins.put(cid, fetch.wants if fetch else 0, now)
         self.pins.set_size(cid, size)
         if fetch is not None:
@@ -570,9 +472,11 @@ class Blobs:
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self.pins.wake(now)
-        for cid in [cid for cid, fetch in self._unwanted.items() if fetch.awaited_until <= now]:
+        for cid in [
+            cid for cid, fetch in self._queues.unwanted.items() if fetch.awaited_until <= now
+        ]:
             effects += self._abandon(cid, now)
-        if self._review_at is not None and self._review_at <= now:
+        if self._queues.review_at is not None and self._queues.review_at <= now:
             self._review(now)
             effects += self._schedule(now)
         for _, fetch in sorted(self._running.items()):
@@ -588,7 +492,7 @@ class Blobs:
         The plan claims a missing link until its ends report it, or for as long as a clock is wrong.
         A fetch also gets more time for pieces that it requested before its route proved to be thin.
         """
-        is_queued = fetch.cid not in self._pushes
+        is_queued = fetch.cid not in self._queues.pushes
         if is_queued and not fetch.is_extended:
             pass_ns = PASS_TOLERANCE_NS if self._router.awaits_pass(fetch.source, now) else 0
             if extra_ns := max(pass_ns, self._sources[fetch.source].oversized_ns()):
@@ -612,7 +516,7 @@ class Blobs:
         if self._costs.reach(choice.named, now) != Reach.BEHIND_GAP:
             return False
         choice.referred.remove(fetch.source)
-        self._move(fetch, choice.named, now)
+        self._queues.move(fetch, choice.named, now)
         fetch.idle_ns = 0
         return True
 
@@ -627,7 +531,9 @@ class Blobs:
             return self._server.on_want(peer, want, now)
         self._waiters.hold(peer, want)
         fetch.awaited_until = now + fetch.pace.stretch(AWAITED_NS)
-        self._raise_priority(fetch, want.state.priority, now)  # This avoids priority inversion.
+        self._queues.raise_priority(
+            fetch, want.state.priority, now
+        )  # This avoids priority inversion.
         effects = self._schedule(now)
         if not fetch.has_begun:  # The store may still hold a released copy.
             fetch.has_begun = True
@@ -687,7 +593,9 @@ class Blobs:
         choice.referred.append(holder)
         is_usable = holder != self._me and self._has_room_for(holder)
         is_usable = is_usable and self._costs.reach(holder, now) == Reach.IN_CONTACT
-        self._move(fetch, holder if is_usable and choice.admit(holder) else fetch.source, now)
+        self._queues.move(
+            fetch, holder if is_usable and choice.admit(holder) else fetch.source, now
+        )
         fetch.idle_ns = 0
 
     def _on_pending(self, fetch: BlobFetch, pending: Pending, now: Instant) -> list[Effect]:
@@ -733,7 +641,7 @@ class Blobs:
         for source in list(self._sources.values()):
             if self._router.plan_end is not None or self._router.thin_links or source.is_thin:
                 source.on_routes_changed(now)
-                self._note_review(source)
+                self._queues.note_review(source)
             if self._router.directory.is_gone(source.node):
                 self._leave_if_unreachable(source, now)
         self._requests.on_routes_changed(now)
@@ -763,7 +671,7 @@ class Blobs:
         self._router.blob_traffic.add(chunk.cid, event.hops, length)
         if fetch.size is None:
             fetch.on_size(chunk.size, length)
-            self._changed[fetch.source] = None
+            self._queues.changed[fetch.source] = None
         if is_first:
             self._requests.open_window(fetch, now)
         written = WriteBlob(chunk.cid, chunk.offset, chunk.data, chunk.size)
@@ -783,16 +691,13 @@ class Blobs:
         fetch = self._fetches.get(cid)
         if fetch is None:
             is_full = len(self._fetches) >= FETCHES_MAX // 2
-            if is_full or self.pins.idle + len(self._pushes) >= UNWANTED_MAX:
+            if is_full or self.pins.idle + len(self._queues.pushes) >= UNWANTED_MAX:
                 return []
             choice = SourceChoice(event.source)
             fetch = BlobFetch(cid, event.source, choice, pace.stretch(WRITE_NS), pace=pace, wants=0)
         elif fetch.opened and not fetch.takes_push_from(event.source):
             return []  # a regular fetch of this blob is already running
-        else:
-            self._dequeue(fetch)
-        self._fetches[cid] = self._running[cid] = fetch
-        self._pushes.add(cid)
+        self._queues.begin_push(fetch)
         fetch.on_pushed(size, now + pace.stretch(WRITE_NS))
         fetch.byte_hops += size * (len(event.hops) - 1)
         self._router.blob_traffic.add(cid, event.hops, size)

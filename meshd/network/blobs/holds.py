@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from itertools import count
 from typing import Any, TypeAlias
 
 from meshd.core import OwnerKind
@@ -31,6 +32,7 @@ class Holds:
         changed: The blobs that have got their first owner or lost their last in this event.
         lost: The held blobs that were stored once, and have been damaged or have vanished.
         sources: For a kind, the function that returns the nodes with copies of an owner's blobs.
+        serials: Unused numbers for the keys of owners that have no name.
     """
 
     def __init__(self, stored: Container[Cid] = ()) -> None:
@@ -40,6 +42,7 @@ class Holds:
         self.changed: dict[Cid, None] = {}
         self.lost: set[Cid] = set()
         self.sources: dict[OwnerKind, Callable[[OwnerKey], Iterable[NodeId | None]]] = {}
+        self.serials = count()
 
     def __contains__(self, cid: object) -> bool:
         return cid in self.owners
@@ -83,3 +86,7 @@ class Holds:
     def release(self, kind: OwnerKind, key: OwnerKey) -> None:
         """End all holds of an owner, if it has any."""
         self.declare(kind, key, ())
+
+    def review(self, cid: Cid) -> None:
+        """Have a blob released without a grace period, unless it is held when the event ends."""
+        self.changed[cid] = None

@@ -18,7 +18,7 @@ RESTART_REPAIR_NS = MINUTE
 
 
 class Repairs:
-    """Starts the repair of each damaged blob that is still referenced, if it has other holders.
+    """Starts the repair of each damaged blob that is still held, if it has other holders.
 
     Args:
         fetching: A live view of the blobs that are being fetched.
@@ -35,28 +35,32 @@ class Repairs:
         self._fetching = fetching
 
     def is_beyond_repair(self, cid: Cid) -> bool:
-        """Return whether a referenced blob is damaged, and no fetch is replacing it."""
+        """Return whether a held blob is damaged, and no fetch is replacing it."""
         return cid in self.pins.lost and cid not in self._fetching
 
     def on_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Report a damaged blob, and request it from its source and from those who fetched it."""
+        """Report a damaged blob, and request it from the nodes that may have copies.
+
+        Those are its source, the nodes that have fetched it, and those that its owners name.
+        """
         effects = self.pins.on_damaged(cid)
         known = (self.pins.source_of(cid), *self._router.blob_holders.of(cid))
-        requests = self.request(cid, known, now)
-        return effects + requests if requests and self.pins.begin_repair(cid, now) else effects
+        if (requests := self._request(cid, known, now)) and self.pins.begin_repair(cid, now):
+            effects += requests
+        return effects + self._request(cid, self.holds.sources_of(cid), now)
 
-    def request(self, cid: Cid, holders: Iterable[NodeId | None], now: Instant) -> list[Effect]:
+    def on_vanished(self, cid: Cid) -> list[Effect]:
+        """Request a blob that a restored owner has found to be gone.
+
+        No node has a route at that moment, so the fetch waits for one.
+        """
+        return _repair(cid, self._others(self.holds.sources_of(cid)), RESTART_REPAIR_NS)
+
+    def _request(self, cid: Cid, holders: Iterable[NodeId | None], now: Instant) -> list[Effect]:
         """Return the request to repair a damaged blob, unless none of `holders` has a route."""
         nodes = self._others(holders)
         nodes = [node for node in nodes if self._costs.reach(node, now) != Reach.NO_ROUTE]
         return _repair(cid, nodes, REPAIR_NS) if cid in self.pins.lost else []
-
-    def request_at_start(self, cid: Cid, holders: Iterable[NodeId | None]) -> list[Effect]:
-        """Return the request to repair a blob that is gone when the node starts.
-
-        No holder has a route at that moment, so the fetch waits for one.
-        """
-        return _repair(cid, self._others(holders), RESTART_REPAIR_NS)
 
     def _others(self, holders: Iterable[NodeId | None]) -> list[NodeId]:
         return [node for node in dict.fromkeys(holders) if node is not None and node != self._me]

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from meshd.core import (
     BlobDamaged,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     Event,
@@ -21,6 +20,7 @@ from meshd.core import (
     FilePublished,
     FileRemoved,
     Note,
+    OwnerKind,
     Persist,
     Started,
     TimerFired,
@@ -124,6 +124,7 @@ class PublishedFiles:
         """The time until which each damaged blob may be stored again, earliest first."""
         self._other_holders: dict[str, NodeId] = {}
         """The node with the other copy of each output that has two, by the file's name."""
+        self.holds.sources[OwnerKind.FILE] = lambda name: [self.other_holder(name)]
         self._review_at: Instant | None = None
         """The time of the node's start, until the retention has been applied after it."""
 
@@ -204,7 +205,7 @@ class PublishedFiles:
             case BlobDamaged(cid=cid):
                 if self.count or self._originals:
                     self._await_repair(cid, steady)
-                return self._blobs.repairs.request(cid, self._holders_of(cid), now)
+                return []
             case Started():
                 return self._restore(event, steady)
             case _:
@@ -222,7 +223,7 @@ class PublishedFiles:
         return self._router.steady.mission_time(min(times)) if times else None
 
     def _restore(self, started: Started, steady: Instant) -> list[Effect]:
-        """Pin the stored files again, and await the repair of those whose blobs are gone."""
+        """Hold the stored files again, and await the repair of those whose blobs are gone."""
         self._table.restore(value for key, value in started.rows if key.startswith(FILE_ROW))
         for key, value in started.rows:
             if key.startswith(ORIGINAL_ROW):
@@ -237,14 +238,10 @@ class PublishedFiles:
             effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
         for file in self.view():
             self._stamp = self._reported = file.published_at
-            if file.cid in self._blobs.pins:
-                effects.append(BlobWanted(file.cid, self._me, 0))
-            else:
-                self._blobs.pins.add_lost(file.cid)
+            self.holds.declare(OwnerKind.FILE, file.name, [file.cid])
+            if file.cid not in self._blobs.pins:
                 self._await_repair(file.cid, steady)
-                holder = self._other_holders.get(file.name)
-                effects += self._blobs.repairs.request_at_start(file.cid, [holder])
-        # The retention waits for a timer, by which the other machines have pinned their blobs.
+        # The retention waits for a timer, by which the other machines have been restored.
         self._review_at = steady if self.retention and self.count else None
         return effects
 
@@ -352,10 +349,8 @@ class PublishedFiles:
 
     def _refuse(self, event: FilePublished, code: str) -> list[Effect]:
         """Report a refusal, and free the file's blob at once if nothing else needs it."""
-        effects: list[Effect] = [Note("file-refused", {"name": ascii(event.name), "code": code})]
-        if self._blobs.pins.counts.get(event.cid) == 0:
-            effects += [BlobWanted(event.cid, self._me, 0), BlobUnwanted(event.cid)]
-        return effects
+        self.holds.review(event.cid)
+        return [Note("file-refused", {"name": ascii(event.name), "code": code})]
 
     def put_output(
         self,
@@ -390,13 +385,13 @@ class PublishedFiles:
         *,
         is_foreign: bool = False,
     ) -> list[Effect]:
-        """Add a file. Its blob is pinned first, since a file that it displaces may share it."""
+        """Add a file, in place of any with the same name."""
         steady = self._router.steady.read(now)
         earlier = self.get(file.name)
-        effects: list[Effect] = [BlobWanted(file.cid, self._me, 0), self._table.put(file)]
+        self.holds.declare(OwnerKind.FILE, file.name, [file.cid])
+        effects: list[Effect] = [self._table.put(file)]
         if earlier is not None:
             self._bury(earlier, steady)
-            effects.append(BlobUnwanted(earlier.cid))
         effects += self._set_other_holder(file.name, other)
         effects += [self._foreign.put(file)] if is_foreign else self._unmark(file.name)
         return effects + self._make_room(file.name, None, steady)
@@ -407,7 +402,8 @@ class PublishedFiles:
             return []
         self._bury(file, steady)
         forgotten = [*self._set_other_holder(name, None), *self._unmark(name)]
-        return [self._table.remove(name), *forgotten, BlobUnwanted(file.cid)]
+        self.holds.release(OwnerKind.FILE, name)
+        return [self._table.remove(name), *forgotten]
 
     def _unmark(self, name: str) -> list[Effect]:
         return [self._foreign.remove(name)] if name in self._foreign.files else []
@@ -434,11 +430,6 @@ class PublishedFiles:
     def _await_repair(self, cid: Cid, steady: Instant) -> None:
         self._damaged[cid] = steady + self._router.pace.stretch(REPAIR_WAIT_NS)
         self._damaged.move_to_end(cid)
-
-    def _holders_of(self, cid: Cid) -> list[NodeId]:
-        """Return the nodes that keep the other copies of the outputs with this content."""
-        files = self._table.files
-        return [node for name, node in self._other_holders.items() if files[name].cid == cid]
 
     def _drop_unrepaired(self, steady: Instant) -> list[Effect]:
         """Drop the files whose blobs have not come back in time, and are not being fetched."""

@@ -12,13 +12,13 @@ from meshd.core import (
     BlobDamaged,
     BlobFailed,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     Event,
     HeldVersion,
     LinkReady,
     Note,
+    OwnerKind,
     Persist,
     Publish,
     SkyStatementAccepted,
@@ -104,7 +104,6 @@ class SkyVersions:
         self._downloads: dict[NodeId, SkyDownload] = {}
         self._fetching: dict[Cid, NodeId] = {}
         """The source of each blob for which this machine has a `BlobWanted` outstanding."""
-        self._pinned: set[Cid] = set()
         self._held: tuple[HeldVersion, ...] = ()
         self._report = NOTHING_HELD
         self._has_reported = False
@@ -125,7 +124,7 @@ class SkyVersions:
     def awaited(self) -> tuple[HeldVersion, ...]:
         """Return the listed versions whose blobs this node has yet to fetch."""
         versions = (each for wanted in self._wanted() for each in _versions_of(wanted))
-        return tuple(each for each in versions if each.listed.cid not in self._pinned)
+        return tuple(each for each in versions if each.listed.cid not in self._pins)
 
     def behind(self, now: Instant) -> tuple[NodeBehind, ...]:
         """Return the members, sorted by id, that lack a version which this node holds or awaits.
@@ -193,11 +192,10 @@ class SkyVersions:
                 return self._on_failed(cid, code, now)
             case SkyStatementAccepted():
                 return self._on_statement(event, now)
-            case BlobDamaged(cid=cid) if cid in self._pinned:
-                self._pinned.remove(cid)
+            case BlobDamaged(cid=cid):
                 # Rows are committed in order, which keeps the notifications in order.
                 rows = [_row(each) for each in self._adopted.values() if cid in each.sizes]
-                return [BlobUnwanted(cid), *rows, *self._update(now)]
+                return [*rows, *self._update(now)]
             case Started():
                 return self._start(event, now)
             case TimerFired():
@@ -314,7 +312,10 @@ class SkyVersions:
         author = self._author_needing(stored.cid)
         if author is None:
             return []
-        if stored.cid in self._pinned or stored.size <= self._newest[author].sizes[stored.cid]:
+        if (
+            stored.cid not in self._fetching
+            or stored.size <= self._newest[author].sizes[stored.cid]
+        ):
             return self._update(now)
         del self._newest[author]
         self._newest = self._adopted | self._newest
@@ -342,9 +343,8 @@ class SkyVersions:
     # --- reconciliation ---------------------------------------------------------------------------
 
     def _update(self, now: Instant) -> list[Effect]:
-        """Bring the pins, the manifests in use, the fetches and this node's report up to date."""
+        """Bring the holds, the manifests in use, the fetches and this node's report up to date."""
         wanted = self._wanted()
-        self._pin_stored([*self._adopted.values(), *wanted], now)
         effects: list[Effect] = []
         for each in wanted:
             if self._is_whole(each) and self._adopted.get(each.author) != each:
@@ -352,14 +352,13 @@ class SkyVersions:
                 effects.append(_row(each))
         adopted = [self._adopted[author] for author in sorted(self._adopted)]
         versions = (version for each in adopted for version in _versions_of(each))
-        held = tuple(each for each in versions if each.listed.cid in self._pinned)
+        held = tuple(each for each in versions if each.listed.cid in self._pins)
         if held != self._held:
             self._held = held
             effects.append(SkyVersionsHeld(held))
-        needed = {cid for each in (*adopted, *wanted) for cid in each.sizes}
-        effects += map(BlobUnwanted, sorted(self._pinned - needed))
-        self._pinned &= needed
         effects += self._fetch([each for each in wanted if not self._is_whole(each)], now)
+        stored = (cid for each in (*adopted, *wanted) for cid in each.sizes if cid in self._pins)
+        self._blobs.holds.declare(OwnerKind.SKY, "", (*stored, *self._fetching))
         report = self._new_report(adopted, now)
         if report != self._report:
             self._report = report
@@ -370,16 +369,8 @@ class SkyVersions:
         self._has_reported = True
         return Publish(self._report, HOLDINGS_TTL_NS)
 
-    def _pin_stored(self, manifests: list[AcceptedManifest], now: Instant) -> None:
-        """Pin the stored blobs of some manifests. A fetch that has ended has left a pin itself."""
-        for cid in (cid for each in manifests for cid in each.sizes):
-            if cid in self._pins and cid not in self._pinned:
-                self._pinned.add(cid)
-                if self._fetching.pop(cid, None) is None:
-                    self._pins.put(cid, 1, now)
-
     def _is_whole(self, accepted: AcceptedManifest) -> bool:
-        return self._pinned.issuperset(accepted.sizes)
+        return all(cid in self._pins for cid in accepted.sizes)
 
     def _fetch(self, incomplete: list[AcceptedManifest], now: Instant) -> list[Effect]:
         """Start, move and stop fetches, so that each missing blob comes from the best source."""
@@ -390,7 +381,7 @@ class SkyVersions:
         sources: dict[Cid, NodeId] = {}
         for each in incomplete:
             download = self._downloads[each.author]
-            missing = [cid for cid in each.sizes if cid not in self._pinned]
+            missing = [cid for cid in each.sizes if cid not in self._pins]
             if now < download.retry_at:
                 self._review_by(download.retry_at)
                 sources |= {cid: self._fetching[cid] for cid in missing if cid in self._fetching}
@@ -398,17 +389,16 @@ class SkyVersions:
             size = sum(each.sizes[cid] for cid in missing)
             self._note_progress(download, missing, size)
             latest = max(each.manifest.versions, key=lambda version: version.issued_at)
-            holders = self._holders.of(each.summary, is_publisher=latest.cid in self._pinned)
+            holders = self._holders.of(each.summary, is_publisher=latest.cid in self._pins)
             since = self._report.uplink_since
             download.source = self._holders.choose(holders, size, download, since, now)
             if download.source is not None:
                 sources |= dict.fromkeys(missing, download.source)
-        effects: list[Effect] = [BlobUnwanted(cid) for cid in self._fetching if cid not in sources]
-        for cid, source in sources.items():
-            if self._fetching.get(cid) != source:
-                effects.append(BlobWanted(cid, source, FETCH_PATIENCE_NS, SKY_PRIORITY))
-                if cid in self._fetching:  # the fetch has moved, and keeps one reference
-                    effects.append(BlobUnwanted(cid))
+        effects: list[Effect] = [
+            BlobWanted(cid, source, FETCH_PATIENCE_NS, SKY_PRIORITY, owner=OwnerKind.SKY)
+            for cid, source in sources.items()
+            if self._fetching.get(cid) != source
+        ]
         self._fetching = sources
         return effects
 

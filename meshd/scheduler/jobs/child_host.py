@@ -7,7 +7,7 @@ deleted, and so are all children after a restart.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
-from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
+from meshd.core import BlobWanted, Effect, JobSubmitted, OwnerKind
 from meshd.core.refusals import refusal
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -76,7 +76,6 @@ class HostedChild:
     """The child's blobs that have not been requested yet."""
     user: str | None = None
     fetching: dict[Cid, None] = field(default_factory=dict)
-    pinned: list[Cid] = field(default_factory=list)
     code: str = ""
     """The reason why the child could not start, or ""."""
     is_submitted: bool = False
@@ -106,6 +105,7 @@ class ChildHost:
         self._me = me
         self._coordinator = coordinator
         self._sink = sink
+        self._holds = sink.holds
         self._refusal_of = refusal_of
         self._pace = pace
         lifetime_ns = pace.stretch(CHILD_MESSAGE_NS)
@@ -179,6 +179,7 @@ class ChildHost:
         until = now + self._pace.stretch(CHILD_LEASE_NS)
         child = HostedChild(parent, spec, until, dict.fromkeys(spec.cids), start.user)
         self.children[start.child] = child
+        self._holds.declare(OwnerKind.CHILD, start.child, child.missing)
         return [answer, *self._fetch(start.child, child, now)]
 
     def _fetch(self, name: JobId, child: HostedChild, now: Instant) -> list[Effect]:
@@ -189,7 +190,10 @@ class ChildHost:
         for cid in child.fetching:
             del child.missing[cid]
         if child.fetching:
-            return [BlobWanted(cid, child.parent, FETCH_NS) for cid in child.fetching]
+            return [
+                BlobWanted(cid, child.parent, FETCH_NS, owner=OwnerKind.CHILD)
+                for cid in child.fetching
+            ]
         child.is_submitted = True
         data = msgspec.msgpack.encode(child.spec)
         return self._coordinator.submit(JobSubmitted(name, data, user=child.user or UNSET), now)
@@ -199,7 +203,6 @@ class ChildHost:
         for name, child in list(self.children.items()):
             if cid in child.fetching:
                 del child.fetching[cid]
-                child.pinned.append(cid)
                 effects += self._fetch(name, child, now)
         return effects
 
@@ -210,10 +213,10 @@ class ChildHost:
                 child.code = code
 
     def _delete(self, name: JobId, now: Instant) -> list[Effect]:
-        child = self.children.pop(name, None)
-        blobs: Iterable[Cid] = (*child.pinned, *child.fetching) if child else ()
+        self.children.pop(name, None)
+        self._holds.release(OwnerKind.CHILD, name)
         effects = [*self._coordinator.cancel(name, now), *self._coordinator.forget(name)]
-        return [*effects, *self._sink.forget(name), *map(BlobUnwanted, blobs)]
+        return [*effects, *self._sink.forget(name)]
 
     # --- reporting --------------------------------------------------------------------------------
 

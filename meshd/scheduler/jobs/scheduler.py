@@ -30,6 +30,7 @@ from meshd.core import (
     NodeForgotten,
     Note,
     OutagesChanged,
+    OwnerKind,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
@@ -113,7 +114,7 @@ from protocols.job import (
 )
 from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
-from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
+from protocols.types import HOUR, Duration, Instant, JobId, NodeId
 
 CRAFT_ROW = "craft"
 """Storage key of the row that holds the spacecraft's battery charge and temperature."""
@@ -174,7 +175,7 @@ class Scheduler:
         repairs = self._repairs = blobs.repairs if blobs else None
         self.holds = blobs.holds if blobs else Holds()
         self.damage = Damage(me, repairs)
-        self.replicator = JobReplicator(me, router, self.loads, self._coordinated, rng)
+        self.replicator = JobReplicator(me, router, self.loads, self._coordinated, rng, self.holds)
         self.coordinator = JobCoordinator(
             me,
             router,
@@ -203,7 +204,7 @@ class Scheduler:
         """The offset of the steady clock at which the deadlines in memory were computed."""
 
     def _add_sink(self, blobs: Blobs | None, retention: Retention) -> None:
-        """Create the parts that store results and delete them."""
+        """Create the parts that store results and delete them, and name the sources of repairs."""
         router = self._router
         me = self._me
         hops = self._receipts.take_result_hops
@@ -215,6 +216,14 @@ class Scheduler:
         self.removals = JobRemovals(
             me, router, self.coordinator, self.replicator, self.sink, self.ownership
         )
+        self._makers: dict[JobId, list[NodeId | None]] = {}
+        """A cache until the next event, because a start may find all results of a job gone."""
+        self.holds.sources |= {
+            OwnerKind.GUARDIAN: lambda key: self.replicator.replicas[key[0]].raft.others,
+            OwnerKind.JOB: self._nodes_of,
+            OwnerKind.CHECKPOINT: lambda key: self._nodes_of(key[0]),
+            OwnerKind.RESULT: self._maker_of,
+        }
         if blobs:
             blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
 
@@ -235,6 +244,7 @@ class Scheduler:
             RouteRates(self._me, router),
             self.loads.forecast_end,
             lambda node: router.directory.supports(node, abilities.RUN_REPORTS),
+            self.holds,
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -384,6 +394,7 @@ class Scheduler:
             self.runner.renewals.on_routes_changed(now)
             # A new contact plan can change the sunlight on which the last power report rests.
             return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
+        self._makers = {}
         self.retention.before_event(now)
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now, is_start=type(event) is Started):
@@ -451,10 +462,10 @@ class Scheduler:
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         self.runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
         replicated = self.replicator.restore(rows, now)
-        results = [*self.sink.restore(rows, self._me), *self.retention.restore(rows, now)]
+        self.sink.restore(rows)
+        results = self.retention.restore(rows, now)
         self.removals.restore(rows, now)
         effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
-        effects += self._repair_restored_results()
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
     def _on_capacity_changed(
@@ -544,7 +555,8 @@ class Scheduler:
             case BlobStored(cid=cid):
                 replicated = self.replicator.on_blob_stored(cid, now)
                 results = self._deliver_here(self.sink.on_blob_stored(cid, now), now)
-                started = self.runner.on_blob_stored(cid, now)
+                is_for_shard = OwnerKind.SHARD in self.holds.owners.get(cid, ())
+                started = self.runner.on_blob_stored(cid, now) if is_for_shard else []
                 checkpoints = self.coordinator.on_blob_stored(event, now)
                 children = self.host.on_blob_stored(cid, now) if self.host else []
                 return [*started, *results, *replicated, *checkpoints, *children]
@@ -557,33 +569,20 @@ class Scheduler:
                 self.coordinator.on_blob_failed(event, now)
                 return [*failed, *results]
             case BlobDamaged(cid=cid):
-                return [*self._repair(cid, now), *self.runner.on_blob_damaged(cid, now)]
+                return self.runner.on_blob_damaged(cid, now)
 
-    def _repair(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Request a damaged blob from the guardians of its jobs, or from the node that made it."""
-        holders: list[NodeId | None] = []
-        for replica in self.replicator.live.values():
-            holders += replica.raft.others if replica.keeps(cid) else ()
-        for job in self.coordinator.store.running.values():
-            if cid in job.pinned_blobs:
-                holders += [*self.replicator.members_of(job.name), *job.holders]
-        for name, shard in self.sink.on_blob_damaged(cid):
-            view = self.find(name)
-            holders += [row.holder for row in view.rows[shard : shard + 1]] if view else []
-        return self._repairs.request(cid, holders, now) if self._repairs else []
+    def _nodes_of(self, name: JobId) -> list[NodeId]:
+        """Return the guardians of a job that this node leads, and the nodes that run its shards."""
+        job = self.coordinator.store.running.get(name)
+        return [*self.replicator.members_of(name), *job.holders] if job else []
 
-    def _repair_restored_results(self) -> list[Effect]:
-        """Request each result that is gone at the start from the node that made it."""
-        if self._repairs is None:
-            return []
-        effects: list[Effect] = []
-        for name, results in self.sink.damaged_results().items():
+    def _maker_of(self, result: tuple[JobId, int]) -> list[NodeId | None]:
+        """Return the node that has made a result, if this node knows its job."""
+        name, shard = result
+        if name not in self._makers:
             view = self.find(name)
-            for shard, result in results.items():
-                makers = [row.holder for row in view.rows[shard : shard + 1]] if view else []
-                for cid in filter(self._repairs.is_beyond_repair, result.cids):
-                    effects += self._repairs.request_at_start(cid, makers)
-        return effects
+            self._makers[name] = [row.holder for row in view.rows] if view else []
+        return self._makers[name][shard : shard + 1]
 
     def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
         """Handle the sink's messages to this same node immediately, instead of sending them.

@@ -21,14 +21,13 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import (
-    BlobUnwanted,
-    BlobWanted,
     Effect,
     Event,
     JobCancelled,
     JobForgotten,
     JobSubmitted,
     Note,
+    OwnerKind,
     Persist,
     ReportJob,
     ServiceEnded,
@@ -296,7 +295,8 @@ class Services:
             spec, wanted.every_ns, now, wanted.turns, runs=runs, user=wanted.user or None
         )
         service = self._services[wanted.service] = Service(wanted.service, row, now, now)
-        return [*self._evict(), _persist(service), *self._pin(row), *self._advance(service, now)]
+        self._hold(service)
+        return [*self._evict(), _persist(service), *self._advance(service, now)]
 
     def _evict(self) -> list[Effect]:
         """Forget the oldest stopped service and its last state, if too many services are known."""
@@ -311,8 +311,8 @@ class Services:
     def _stop(self, service: Service, reason: str | None = None) -> list[Effect]:
         """Stop a service and cancel its jobs, but keep its latest state."""
         effects = [*self._drop(service.row.job), *self._drop_standby(service)]
-        effects += [BlobUnwanted(cid) for cid in service.row.spec.cids]
         service.row = replace(service.row, stopped=True, job=None, reason=reason)
+        self._hold(service)
         note = Note("service-stopped", {"service": service.name})
         if reason is not None:
             note = Note(note.code, {**note.fields, "reason": reason})
@@ -339,7 +339,7 @@ class Services:
                 service = self._services[name] = Service(name, row, now, now, why="restarted")
                 if row.job is not None:
                     self._jobs[row.job] = service
-                effects += [] if row.stopped else self._pin(row)
+                self._hold(service)
         for view in self._scheduler.coordinator.view():
             job = view.job
             known = self._services.get(service_of(job, view.row.spec) or "")
@@ -603,9 +603,10 @@ class Services:
             return []
         return [JobCancelled(job), JobForgotten(job)]
 
-    def _pin(self, row: ServiceRow) -> list[Effect]:
-        """Pin a service's program files between turns. Its state is kept as a job result."""
-        return [BlobWanted(cid, self._me, FAILURE_BACKOFF.limit_ns) for cid in row.spec.cids]
+    def _hold(self, service: Service) -> None:
+        """Hold a service's program until it stops. Its state is kept as a job result."""
+        cids = () if service.row.stopped else service.row.spec.cids
+        self._scheduler.holds.declare(OwnerKind.SERVICE, service.name, cids)
 
 
 def _persist(service: Service) -> Persist:

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 
-from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
+from meshd.core import BlobPushed, BlobWanted, Effect, OwnerKind
+from meshd.network.blobs.holds import Holds
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
@@ -39,6 +40,7 @@ class ReplicatedJob:
     """This node's replica of one job: its Raft member, and the blobs needed to take over."""
 
     raft: RaftNode
+    holds: Holds
     local_deadline: Callable[[JobId, Instant], Instant] = lambda job, date: date
     """Returns the mission time at which a job's deadline has surely passed, given its date."""
     lapsed: bool = False
@@ -68,10 +70,9 @@ class ReplicatedJob:
     copy_ns: Duration = 0
     """Time that this node, as the first leader, adds to a learner's time to catch up."""
     keeps_blobs: bool = False
-    """Whether this replica has started to fetch and pin the job's blobs."""
+    """Whether this replica has started to fetch and hold the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)
     fetching: dict[Cid, None] = field(default_factory=dict)
-    kept: dict[Cid, None] = field(default_factory=dict)
     fetch_at: Instant | None = None
     """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
     fetch_retries: int = 0
@@ -152,16 +153,8 @@ class ReplicatedJob:
     def has_all_blobs(self) -> bool:
         return self.keeps_blobs and not self.fetching and not self.missing
 
-    def keeps(self, cid: Cid) -> bool:
-        """Return whether this replica has pinned a blob, as a file or as a checkpoint."""
-        return cid in self.kept or any(each.state == cid for each in self.checkpoints.values())
-
-    def awaits(self, cid: Cid) -> bool:
-        """Return whether this replica is fetching a blob, as a file or as a checkpoint."""
-        return cid in self.fetching or any(each.state == cid for each in self.arriving.values())
-
     def keep_blobs(self, me: NodeId) -> list[Effect]:
-        """Start fetching and pinning the job's blobs, unless that has already begun."""
+        """Start fetching and holding the job's blobs, unless that has already begun."""
         if self.keeps_blobs or not self.has_job:
             return []
         self.keeps_blobs = True
@@ -170,6 +163,7 @@ class ReplicatedJob:
         self.home = row.home
         self.long_id = row.long_id
         self.missing = dict.fromkeys(blobs_in_order(spec))
+        self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), self.missing)
         rows_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
         self.raft.catch_up_ns = rows_ns + self.copy_ns
         return self.fetch(me)
@@ -205,25 +199,32 @@ class ReplicatedJob:
         for cid in cids:
             del self.missing[cid]
             self.fetching[cid] = None
+        kind = OwnerKind.ARRIVING_COPY
+        self.holds.declare(kind, (self.raft.job, None), cids)
         others = tuple(node for node in holders if node != source)
         fallbacks = () if source == me else self.raft.others
         return [
-            BlobWanted(cid, source, FETCH_NS, others=others, fallbacks=fallbacks) for cid in cids
+            BlobWanted(cid, source, FETCH_NS, others=others, fallbacks=fallbacks, owner=kind)
+            for cid in cids
         ]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Push the job's small blobs to newly invited guardians, without waiting for requests."""
-        cids = [*self.kept, *self.fetching, *self.missing][:PUSHED_MAX]
+        cids = self.holds.of_kind(OwnerKind.GUARDIAN).get((self.raft.job, None), ())[:PUSHED_MAX]
         return [BlobPushed(cid, node) for node in nodes for cid in cids]
 
-    def release_blobs(self) -> list[Effect]:
-        """Unpin all blobs and checkpoints that this replica keeps for the job."""
-        released = [BlobUnwanted(cid) for cid in (*self.kept, *self.fetching)]
+    def release_blobs(self) -> None:
+        """Release all blobs and checkpoints that this replica holds for the job."""
         self.keeps_blobs = False
-        self.kept = {}
         self.fetching = {}
         self.missing = {}
-        return [*released, *self.drop_checkpoints({*self.checkpoints, *self.arriving})]
+        self._release(None)
+        self.drop_checkpoints([*self.checkpoints, *self.arriving])
+
+    def _release(self, shard: int | None) -> None:
+        """End the holds on a shard's checkpoints or, for None, on the job's files."""
+        self.holds.release(OwnerKind.GUARDIAN, (self.raft.job, shard))
+        self.holds.release(OwnerKind.ARRIVING_COPY, (self.raft.job, shard))
 
     # --- checkpoints of its shards --------------------------------------------------------------
 
@@ -232,27 +233,29 @@ class ReplicatedJob:
         if checkpoint.shard in self.arriving or source != self.raft.hard_state.voice:
             return []
         self.arriving[checkpoint.shard] = checkpoint
-        return [BlobWanted(checkpoint.state, source, FETCH_NS)]
+        kind = OwnerKind.ARRIVING_COPY
+        self.holds.declare(kind, (self.raft.job, checkpoint.shard), [checkpoint.state])
+        return [BlobWanted(checkpoint.state, source, FETCH_NS, owner=kind)]
 
-    def on_checkpoint_stored(self, cid: Cid) -> list[Effect]:
-        """Replace a shard's checkpoint if the newly stored blob is the one being fetched for it."""
-        shards = [shard for shard, entry in self.arriving.items() if entry.state == cid]
-        replaced = [self.checkpoints[i].state for i in shards if i in self.checkpoints]
-        self.checkpoints |= {shard: self.arriving.pop(shard) for shard in shards}
-        return [BlobUnwanted(state) for state in replaced]
-
-    def on_checkpoint_failed(self, cid: Cid) -> None:
-        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
-        self.arriving = {i: entry for i, entry in self.arriving.items() if entry.state != cid}
+    def end_checkpoint_fetch(self, shard: int, *, is_stored: bool) -> None:
+        """Let an arriving checkpoint replace its shard's last one, or else abandon it."""
+        checkpoint = self.arriving.pop(shard, None)
+        self.holds.release(OwnerKind.ARRIVING_COPY, (self.raft.job, shard))
+        if checkpoint is not None and is_stored:
+            self.checkpoints[shard] = checkpoint
+            self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, shard), [checkpoint.state])
 
     def take_checkpoints(self) -> tuple[CheckpointAvailable, ...]:
-        """Remove and return the stored checkpoints, for the coordinator to own after a takeover."""
+        """Give up the stored checkpoints. The coordinator must hold them within the same event."""
         checkpoints = tuple(self.checkpoints.values())
         self.checkpoints = {}
+        for checkpoint in checkpoints:
+            self.holds.release(OwnerKind.GUARDIAN, (self.raft.job, checkpoint.shard))
         return checkpoints
 
-    def drop_checkpoints(self, shards: Iterable[int]) -> list[Effect]:
+    def drop_checkpoints(self, shards: Iterable[int]) -> None:
         """Release the stored and incoming checkpoints of shards that will not be resumed."""
-        tables = (self.checkpoints, self.arriving)
-        entries = [table.pop(shard, None) for shard in shards for table in tables]
-        return [BlobUnwanted(entry.state) for entry in entries if entry is not None]
+        for shard in shards if self.checkpoints or self.arriving else ():
+            self.checkpoints.pop(shard, None)
+            self.arriving.pop(shard, None)
+            self._release(shard)

@@ -8,17 +8,16 @@ from collections.abc import Iterator
 from hashlib import blake2b
 
 from meshd.base.timers import Timers
-from meshd.core import BlobUnwanted, BlobWanted, Effect
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.identity import IdentityIndex
-from protocols.types import Cid, Instant, JobId, NodeId
+from protocols.types import Instant, JobId, NodeId
 
 ELECTIONS_MAX = 128
 """Maximum number of elections that a node runs at a time. Further ones wait for their turn."""
 
 
 class ReplicaTable:
-    """Holds the replicas of one node, their timers, and the blobs that they wait for."""
+    """Holds the replicas of one node and their timers."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -31,7 +30,6 @@ class ReplicaTable:
         self._followers: dict[JobId, tuple[NodeId, ...]] = {}
         self._ended: list[tuple[Instant, JobId]] = []
         """A heap of the replicas that are not live, by their job's deadline."""
-        self._awaited: dict[Cid, dict[JobId, None]] = {}
         self._timers = Timers[JobId]()
         self._electing: set[JobId] = set()
         self._queued_elections = Timers[JobId]()
@@ -68,25 +66,6 @@ class ReplicaTable:
         self._queued_elections.set(name, None)
         self._electing.discard(name)
         self.led_groups.subtract(self._followers.pop(name, ()))
-
-    # --- blobs ----------------------------------------------------------------------------------
-
-    def track_blobs(self, name: JobId, effects: list[Effect]) -> list[Effect]:
-        """Record which blobs a replica requests and releases in `effects`, and return those."""
-        for effect in effects:
-            if isinstance(effect, BlobWanted):
-                self._awaited.setdefault(effect.cid, {})[name] = None
-            elif isinstance(effect, BlobUnwanted) and effect.cid in self._awaited:
-                names = self._awaited[effect.cid]
-                if name not in self.live or not self.live[name].awaits(effect.cid):
-                    names.pop(name, None)
-                if not names:
-                    del self._awaited[effect.cid]
-        return effects
-
-    def pop_awaiting(self, cid: Cid) -> list[tuple[JobId, ReplicatedJob]]:
-        """Return the live replicas that have requested a blob whose fetch has just ended."""
-        return [(name, self.live[name]) for name in self._awaited.pop(cid, ()) if name in self.live]
 
     # --- timers ---------------------------------------------------------------------------------
 

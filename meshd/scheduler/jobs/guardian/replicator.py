@@ -20,8 +20,9 @@ import msgspec
 
 import protocols
 from meshd.base.timers import Timers
-from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
+from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
+from meshd.network.blobs.holds import Holds
 from meshd.routing.blob_traffic import total_traffic
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
@@ -198,7 +199,9 @@ class JobReplicator:
         loads: LoadTable,
         coordinated: Callable[[JobId], LedJob | None],
         rng: Random,
+        holds: Holds,
     ) -> None:
+        self._holds = holds
         self._coordinated = coordinated
         self._me = me
         self._router = router
@@ -362,8 +365,7 @@ class JobReplicator:
         if job not in self.replicas:
             return []
         self._events.append(LostLeadership(job))
-        released = self._table.track_blobs(job, self.replicas[job].release_blobs())
-        return [*self._forget(job), *released]
+        return self._forget(job)
 
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
         """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
@@ -499,35 +501,37 @@ class JobReplicator:
         others = (node for node in replica.raft.others if node != source)
         sent = [self._send(node, removed, now) for node in others]
         self._events.append(IdTaken(reply.job))
-        effects = [*self._forget(reply.job), *replica.release_blobs(), *sent]
-        return self._table.track_blobs(reply.job, effects)
+        return [*self._forget(reply.job), *sent]
 
     def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
         """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
         replica = self.live.get(checkpoint.job)
         if replica is None or not replica.raft.rows:
             return []
-        return self._table.track_blobs(checkpoint.job, replica.on_checkpoint(source, checkpoint))
+        return replica.on_checkpoint(source, checkpoint)
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for name, replica in self._table.pop_awaiting(cid):
-            if cid in replica.fetching:
+        for name, shard in self._holds.keys(OwnerKind.ARRIVING_COPY, cid):
+            replica = self.replicas[name]
+            if shard is not None:
+                replica.end_checkpoint_fetch(shard, is_stored=True)
+            elif cid in replica.fetching:
                 del replica.fetching[cid]
-                replica.kept[cid] = None
                 if not replica.leads and self._router.geometry.names:
                     traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
                     replica.traffic[self._me] = total_traffic(traffic)
-                effects += self._table.track_blobs(name, replica.fetch(self._me))
+                effects += replica.fetch(self._me)
                 effects += self._after(name, replica, RaftOutput(), now)
-            effects += replica.on_checkpoint_stored(cid)
         return effects
 
     def on_blob_failed(self, cid: Cid, now: Instant) -> None:
         """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
-        for name, replica in self._table.pop_awaiting(cid):
-            replica.on_checkpoint_failed(cid)
-            if cid in replica.fetching:
+        for name, shard in self._holds.keys(OwnerKind.ARRIVING_COPY, cid):
+            replica = self.replicas[name]
+            if shard is not None:
+                replica.end_checkpoint_fetch(shard, is_stored=False)
+            elif cid in replica.fetching:
                 del replica.fetching[cid]
                 replica.missing[cid] = None
                 gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
@@ -544,10 +548,10 @@ class JobReplicator:
         for name in self._table.due(now):
             replica = self.live[name]
             if replica.fetch_at is not None and replica.fetch_at <= now:
-                effects += self._table.track_blobs(name, replica.fetch(self._me))
+                effects += replica.fetch(self._me)
             effects += self._after(name, replica, replica.raft.wake(now), now)
             if replica.lapses_at <= now and name in self.live:
-                effects += self._table.track_blobs(name, self._lapse(name, replica))
+                effects += self._lapse(name, replica)
         return effects
 
     def next_deadline(self) -> Instant | None:
@@ -600,7 +604,7 @@ class JobReplicator:
 
     def _add(self, name: JobId) -> ReplicatedJob:
         raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
-        replica = ReplicatedJob(raft, self._local_deadline)
+        replica = ReplicatedJob(raft, self._holds, self._local_deadline)
         raft.admission.incarnation = self._memory.incarnation_for(name)
         raft.admission.founders = lambda: founders_of(raft.rows)
         raft.admission.lists_absent = lambda leader: self._supports(
@@ -621,15 +625,15 @@ class JobReplicator:
         """Turn a Raft call's output into effects, then update blobs, events and membership."""
         raft = replica.raft
         effects = self._effects(name, output, now)
-        effects += replica.drop_checkpoints(results_in(output.rows))
+        replica.drop_checkpoints(results_in(output.rows))
         if raft.is_job_ended:
-            effects += replica.release_blobs()
+            replica.release_blobs()
             if raft.next_deadline() is None and name in self.live:
                 self._retire(name)
         elif raft.rows and not replica.lapsed:
             effects += replica.keep_blobs(self._me)
         elif not raft.rows:
-            effects += replica.release_blobs()
+            replica.release_blobs()
             if replica.home == self._me and name not in self.departed.jobs:
                 effects += self.departed.add(name, now)
         if not raft.has_blobs and replica.has_all_blobs:
@@ -637,7 +641,6 @@ class JobReplicator:
         if replica.leads:
             self._report_ready(name, replica, now)
         self._report_changes(name, replica)
-        self._table.track_blobs(name, effects)
         if name in self.live:
             self._leading.review(raft, now)
             self._following.review(raft, now)
@@ -769,16 +772,16 @@ class JobReplicator:
         """
         self._retire(name)
         raft = replica.raft
-        effects = replica.release_blobs()
+        replica.release_blobs()
         if raft.is_job_ended:
-            return effects
+            return []
         if self._me not in raft.hard_state.voters:
-            return [*self._forget(name), *effects]
+            return self._forget(name)
         replica.lapsed = True
         if replica.leads:
             self._events.append(QuorumLost(name))
-            return effects
-        return [*effects, ReportJob(name, "unknown", code=QUORUM_LOST)]
+            return []
+        return [ReportJob(name, "unknown", code=QUORUM_LOST)]
 
     def _retire(self, name: JobId) -> None:
         self._table.retire(name)
@@ -796,6 +799,7 @@ class JobReplicator:
     def _forget(self, name: JobId) -> list[Effect]:
         if name in self.live:
             self._retire(name)
+        self.replicas[name].release_blobs()
         raft = self._table.remove(name).raft
         self._memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

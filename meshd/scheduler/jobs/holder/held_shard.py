@@ -9,7 +9,7 @@ from enum import StrEnum
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.core import BlobWanted, RunShard
+from meshd.core import BlobWanted, OwnerKind, RunShard
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.slot_plan import Size
 from protocols.job import (
@@ -61,8 +61,8 @@ class HeldShard:
     since: Instant
     """Time at which the shard was accepted, started or ended, whichever was latest."""
     finished: Finished | None = None
-    failed: tuple[Cid, ...] = ()
-    """The blobs that could not be fetched. They are not pinned, so they must not be released."""
+    publishes: bool = False
+    """Whether the run has made files for publication."""
     byte_hops: int = 0
     """Network cost of fetching the shard's blobs, in bytes multiplied by links crossed."""
     speed: float = 1.0
@@ -131,7 +131,11 @@ class HeldShard:
             others = tuple(other for other in sources.get(cid, ()) if other not in (node, me))
             guardians = offer.guardians if node == self.scheduler else ()
             fallbacks = tuple(other for other in guardians if other not in (node, me))
-            requests.append(BlobWanted(cid, node, FETCH_NS, offer.priority, others, fallbacks))
+            requests.append(
+                BlobWanted(
+                    cid, node, FETCH_NS, offer.priority, others, fallbacks, owner=OwnerKind.SHARD
+                )
+            )
         return requests
 
     @property

@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from meshd.base.timers import Timers
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
-    BlobUnwanted,
     Effect,
+    RunReleased,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
@@ -28,6 +28,7 @@ from meshd.core import (
 )
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.holds import Holds
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.routing.route_rates import RouteRates
@@ -42,6 +43,7 @@ from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_r
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
+from meshd.scheduler.jobs.holder.shard_blobs import ShardBlobs
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.placement.gaps import Gaps
@@ -125,13 +127,14 @@ class ShardRunner:
         rates: RouteRates | None = None,
         forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
         is_v5: Callable[[NodeId], bool] = lambda node: False,
+        holds: Holds | None = None,
     ) -> None:
         self._is_v5 = is_v5
         self._forecast_end = forecast_end
         self._features = features
         self._outages = outages or Outages(me)
-        self._fetching: dict[Lease, HeldShard] = {}
-        """The held shards that have not yet received all of their inputs."""
+        self.holds = holds or Holds()
+        self._blobs = ShardBlobs(self.holds, receipts)
         self._me = me
         self.policy = policy
         self.supply = supply or Mains()
@@ -248,7 +251,6 @@ class ShardRunner:
         if begins is None or _is_powered_too_late(offer, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
-        # The new shard pins its blobs first, because the displaced one may share them.
         shard = self._hold(scheduler, _with_own_wheels(offer, self._features), task, now)
         effects: list[Effect] = [*shard.requests(shard.blobs, self._me)]
         if displaced is not None:
@@ -262,10 +264,10 @@ class ShardRunner:
         """Record an accepted shard, and queue its task."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        shard.missing = tuple(dict.fromkeys(cid for cid, _ in shard.blobs))
+        self._blobs.add(shard)
         if offer.state is not None and self._is_v5(scheduler):
             shard.secured_ns = offer.ran_ns
-        self.held[shard.lease] = self._fetching[shard.lease] = shard
+        self.held[shard.lease] = shard
         task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
         self.schedule.add(shard.lease, task)
         self._job_deadlines.set(shard.lease, offer.ends_at)
@@ -304,6 +306,7 @@ class ShardRunner:
         if not ready.inputs:
             self.schedule.mark_first(lease)
         wanted = shard.requests(shard.add_inputs(ready), self._me)
+        self._blobs.update(shard)
         return [*wanted, *self._start(now)]
 
     def on_checkpoint_stored(
@@ -380,12 +383,11 @@ class ShardRunner:
         if shard is None or not shard.is_led_by(leader) or adopt.epoch <= adopt.held:
             return [self._messenger.send(leader, Decline(*lease, "not-held"), now)]
         reports = self._reports.flush(now)
-        if self._fetching.pop(before, None):
-            self._fetching[lease] = shard
         del self.held[before]
         self.held[lease] = shard
         self.schedule.rename(before, lease, leader)
         shard.transfer_to(leader, adopt)
+        self._blobs.rename(before, shard)
         self._cancel_timers(before)
         self._job_deadlines.set(lease, shard.offer.ends_at)
         if shard.state is RunState.RUNNING:
@@ -398,10 +400,7 @@ class ShardRunner:
     # --- events from the blob store and workers -------------------------------------------------
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
-        for shard in self._fetching.values():
-            if cid in shard.missing:
-                shard.missing = tuple(other for other in shard.missing if other != cid)
-                shard.byte_hops += self._receipts.take_byte_hops(cid) if self._receipts else 0
+        self._blobs.on_stored(cid)
         return self._start(now)
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
@@ -411,16 +410,12 @@ class ShardRunner:
         that has lost its leader is dropped, so that the next leader counts no failure.
         """
         effects: list[Effect] = []
-        for lease, shard in list(self._fetching.items()):
-            if cid not in shard.missing:
-                continue
+        for shard in self._blobs.awaiting(cid):
             is_cut_off = shard.lost and code == "fetch-timeout"
             if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
                 effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
-                continue
-            shard.failed += (cid,)
-            if shard.lost and shard.offer.guardians:
-                effects += self._drop(lease, now)
+            elif shard.lost and shard.offer.guardians:
+                effects += self._drop(shard.lease, now)
             elif shard.state is RunState.FETCHING:
                 effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
         return effects
@@ -450,13 +445,14 @@ class ShardRunner:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         shard = self._runs.get(event.run)
         if shard is None:
-            made = (event.output, *(event.out_files or ()))
-            effects: list[Effect] = [BlobUnwanted(cid) for cid in made if cid]
+            effects: list[Effect] = [] if event.to_publish is UNSET else [RunReleased(event.run)]
             if event.run in self.schedule.stopping:
                 self.schedule.mark_stopped(event.run)
                 effects += self._start(now)
             return effects
         reports = self._finish(shard, event, now)
+        shard.publishes = event.to_publish is not UNSET
+        self._blobs.update(shard)
         # If this node coordinates the job, a report may stop the next run, so that starts first.
         return [*self._start(now), *reports]
 
@@ -472,15 +468,13 @@ class ShardRunner:
         """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
         shard = self._runs.get(event.run)
         if shard is None:
-            return [BlobUnwanted(event.state)]
+            return []
         inputs = shard.inputs_digest if shard.offer.inputs else None
         wants_ack = self._is_v5(shard.scheduler) or None
         latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
-        saved = (*shard.saved, latest)
-        shard.saved = saved[-SAVED_MAX:]
-        old = saved[:-SAVED_MAX]
-        sent = self._reports.progress(shard, latest, now)
-        return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), *sent]
+        shard.saved = (*shard.saved, latest)[-SAVED_MAX:]
+        self._blobs.update(shard)
+        return self._reports.progress(shard, latest, now)
 
     # --- time, drains and beacons ---------------------------------------------------------------
 
@@ -608,11 +602,8 @@ class ShardRunner:
         """Queue the shards whose inputs have arrived, and start as many as slots and
         power allow.
         """
-        for lease, shard in list(self._fetching.items()):
-            if shard.state is RunState.FETCHING and not shard.missing and not shard.awaits_input:
-                del self._fetching[lease]
-                shard.state = RunState.QUEUED
-                self.schedule.ready(lease, now)
+        for lease in self._blobs.take_ready():
+            self.schedule.ready(lease, now)
         effects = self._make_way(now)
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
@@ -701,7 +692,7 @@ class ShardRunner:
 
     def _drop(self, lease: Lease, now: Instant) -> list[Effect]:
         shard = self.held.pop(lease)
-        self._fetching.pop(lease, None)
+        self._blobs.remove(lease)
         self._reports.discard(shard)
         self._cancel_timers(lease)
         is_running = shard.state is RunState.RUNNING
@@ -709,16 +700,11 @@ class ShardRunner:
             self.schedule.stop(lease, shard.run, now)
         else:
             self.schedule.end(lease)
-        cids = [cid for cid, _ in shard.blobs if cid not in shard.failed]
-        cids += [checkpoint.state for checkpoint in shard.saved]
-        effects: list[Effect] = [BlobUnwanted(cid) for cid in cids]
+        effects: list[Effect] = [RunReleased(shard.run)] if shard.publishes else []
         if is_running:
             del self._runs[shard.run]
             self.supply.end(shard.run, now)
             effects.append(StopShard(shard.run))
-        if shard.finished is not None:
-            made = (shard.finished.output, *(shard.finished.out_files or ()))
-            effects += [BlobUnwanted(cid) for cid in made if cid]
         return effects
 
     def _renew(self, now: Instant) -> list[Effect]:

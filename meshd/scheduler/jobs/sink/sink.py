@@ -7,7 +7,8 @@ from collections.abc import Callable, Container
 import msgspec
 
 from meshd.base.waits import REAL_TIME, Pace
-from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
+from meshd.core import BlobWanted, Effect, Note, OwnerKind, Persist, ReportJob
+from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.repairs import Repairs
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, first_id
@@ -75,8 +76,7 @@ class Sink:
         self.on_change: Callable[[JobId], None] = lambda job: None
         self._steady = steady or SteadyClock()
         self._repairs = repairs
-        self._damaged: dict[tuple[JobId, int], None] = {}
-        """The results of which a blob has been damaged. It may have been repaired since."""
+        self.holds = repairs.holds if repairs else Holds()
         self._has_ended = has_ended
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
@@ -124,7 +124,7 @@ class Sink:
 
     def damaged_shards(self, job: JobId) -> list[int]:
         """Return the shards of a job whose results are damaged beyond repair, in order."""
-        rows = self.results_of(job) if self._damaged else {}
+        rows = self.results_of(job) if self.holds.lost else {}
         return sorted(shard for shard, row in rows.items() if self.is_damaged(row))
 
     def is_managed(self, job: JobId) -> bool:
@@ -160,29 +160,23 @@ class Sink:
         row = self.rows.get((job, shard))
         return row.output if row else None
 
-    def restore(self, rows: tuple[tuple[str, bytes], ...], me: NodeId) -> list[Effect]:
-        """Reload the stored results after a restart, and pin their blobs again."""
-        effects: list[Effect] = []
+    def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
+        """Reload the stored results after a restart."""
         for key, value in rows:
             if key.startswith(RESULT_ROW):
                 job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
-                row = result_rows.decode(value)
-                self._add(JobId(job), int(shard), row)
-                for cid in row.cids:
-                    if self._repairs is None or cid in self._repairs.pins:
-                        effects.append(BlobWanted(cid, me, FETCH_NS))
-                    else:
-                        self._repairs.pins.add_lost(cid)
-                        self._damaged[JobId(job), int(shard)] = None
-        return effects
+                self._add(JobId(job), int(shard), result_rows.decode(value))
 
     def damaged_results(self) -> dict[JobId, dict[int, ResultRow]]:
         """Return the results that are damaged beyond repair, by job and then by shard."""
         jobs: dict[JobId, dict[int, ResultRow]] = {}
-        for job, shard in self._damaged:
-            if self.is_damaged(row := self.rows[job, shard]):
-                jobs.setdefault(job, {})[shard] = row
+        for job, shard in self._damaged():
+            jobs.setdefault(job, {})[shard] = self.rows[job, shard]
         return jobs
+
+    def _damaged(self) -> list[tuple[JobId, int]]:
+        keys = {key for cid in self.holds.lost for key in self.holds.keys(OwnerKind.RESULT, cid)}
+        return sorted(key for key in keys if self.is_damaged(self.rows[key]))
 
     def date_results(self, now: Instant) -> list[Effect]:
         """Give the present time to one result of each job whose results have none."""
@@ -193,12 +187,6 @@ class Sink:
                 dated = msgspec.structs.replace(row, stored_at=self._steady.read(now))
                 effects.append(self._keep(job, shard, dated))
         return effects
-
-    def on_blob_damaged(self, cid: Cid) -> list[tuple[JobId, int]]:
-        """Return the results to which a damaged blob belongs."""
-        keys = [key for key, row in self.rows.items() if cid in row.cids]
-        self._damaged |= dict.fromkeys(keys)
-        return keys
 
     def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
         """Fetch a result that a coordinator has announced, or acknowledge it if already stored."""
@@ -225,14 +213,13 @@ class Sink:
         if before is not None:
             self._stop_expecting(key)
         self.expected[key] = (scheduler, ready)
-        for cid in _cids(ready):
+        cids = _cids(ready)
+        for cid in cids:
             self._lacking.setdefault(cid, {})[key] = None
         priority = DEFAULT_PRIORITY if ready.priority is None else ready.priority
-        wanted: list[Effect] = [
-            BlobWanted(cid, ready.holder, FETCH_NS, priority) for cid in _cids(ready)
-        ]
-        # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
-        return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
+        kind = OwnerKind.ARRIVING_RESULT
+        self.holds.declare(kind, key, cids)
+        return [BlobWanted(cid, ready.holder, FETCH_NS, priority, owner=kind) for cid in cids]
 
     def _is_foreign(self, scheduler: NodeId, ready: ResultReady) -> bool:
         """Return whether a result is another operator's. Its leader stands for an unknown home."""
@@ -243,7 +230,7 @@ class Sink:
         """Return the number of sound results of an attempt at a job, and of the other attempts."""
         parsed = parse_id(job)
         names = [*attempt_ids(parsed.first)] if parsed.attempt else [job]
-        damaged = sum(key[0] in names and self.is_damaged(self.rows[key]) for key in self._damaged)
+        damaged = sum(key[0] in names for key in self._damaged()) if self.holds.lost else 0
         return sum(len(self.by_job.get(name, ())) for name in names) - damaged
 
     def forget(self, job: JobId) -> list[Effect]:
@@ -251,7 +238,7 @@ class Sink:
         keys = [(job, shard) for shard in self.by_job.get(job, ())]
         effects = [effect for key in keys for effect in self._delete(key)]
         for key in [key for key in self.expected if key[0] == job]:
-            effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
+            self._stop_expecting(key)
         return effects
 
     def forget_attempts(self, job: JobId, homes: Container[NodeId] | None = None) -> list[Effect]:
@@ -272,13 +259,13 @@ class Sink:
         for key in [key for key in self.expected if key[0] in names]:
             scheduler, ready = self.expected[key]
             if homes is None or (ready.home or scheduler) in homes:
-                effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
+                self._stop_expecting(key)
         return effects
 
     def forget_damaged(self, job: JobId) -> list[Effect]:
         """Delete the damaged results of all attempts at a job, since they are being made again."""
         names = set(attempt_ids(job))
-        keys = [key for key in self._damaged if key[0] in names and self.is_damaged(self.rows[key])]
+        keys = [key for key in self._damaged() if key[0] in names]
         return [effect for key in keys for effect in self._delete(key)]
 
     def _delete(self, key: tuple[JobId, int]) -> list[Effect]:
@@ -289,13 +276,14 @@ class Sink:
             self._identities.discard(job)
         else:
             del self.by_job[job][shard]
-        self._damaged.pop(key, None)
-        unwanted = map(BlobUnwanted, self.rows.pop(key).cids)
-        return [Persist(f"{RESULT_ROW}{job}/{shard}", None), *unwanted]
+        del self.rows[key]
+        self.holds.release(OwnerKind.RESULT, key)
+        return [Persist(f"{RESULT_ROW}{job}/{shard}", None)]
 
     def _stop_expecting(self, key: tuple[JobId, int]) -> tuple[NodeId, ResultReady]:
         """Remove an expected result, and return its coordinator and announcement."""
         scheduler, ready = self.expected.pop(key)
+        self.holds.release(OwnerKind.ARRIVING_RESULT, key)
         for cid in _cids(ready):
             self._lacking.get(cid, {}).pop(key, None)
             if not self._lacking.get(cid):
@@ -356,7 +344,6 @@ class Sink:
         effects: list[Effect] = []
         for key in self._lacking.pop(cid, ()):
             scheduler, ready = self._stop_expecting(key)
-            effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
             effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
             effects.append(self._unavailable(scheduler, ready, code, now))
         return effects
@@ -367,6 +354,7 @@ class Sink:
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
+        self.holds.declare(OwnerKind.RESULT, (job, shard), row.cids)
         self._identities.add(job)
 
     def _stored(
