@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from meshd.network.forwarding.echo import PONG_PORT
 from meshd.network.forwarding.forwarder import REPORT_PORT
@@ -12,7 +12,7 @@ from meshd.routing.peer_lookups import LOOKUP_PORT
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet
-from protocols.types import SECOND, JobId, NodeId
+from protocols.types import SECOND, Cid, JobId, NodeId
 from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
@@ -116,17 +116,10 @@ class Leftovers:
         self._require_none(awaited, "no result is awaited forever", host)
 
     def _check_pins(self, host: Host, node: Node) -> None:
-        scheduler = node.scheduler
-        wanted = Counter(cid for row in scheduler.sink.rows.values() for cid in row.cids)
-        wanted.update(file.cid for file in node.files.view())
-        wanted.update(cid for job in node.standing.jobs.values() for cid in job.pins)
-        wanted.update(cid for duty in node.standing_member.view() for cid in duty.pins)
-        wanted.update(node.recovery.pins())
-        wanted.update({each.listed.cid for each in node.sky.held()})
-        for service in node.services.view():
-            wanted.update(() if service.row.stopped else service.row.spec.cids)
-        for cid in sorted({*node.blobs.pins, *node.blobs.holds.owners}):
-            count = node.blobs.pins.count(cid)
+        wanted = roots_of(node)
+        held = owner_counts(node)
+        for cid in sorted({*wanted, *held}):
+            count = held.get(cid, 0)
             is_counted = count == wanted[cid] or cid in host.model_blobs
             # The nodes of a job that cannot end keep its blobs until it expires.
             is_fine = is_counted or waive(
@@ -140,3 +133,24 @@ class Leftovers:
     @staticmethod
     def _require_none(items: Sequence[object], invariant: str, host: Host) -> None:
         require(not items, invariant, host.name, items[:1])
+
+
+def roots_of(node: Node) -> Counter[Cid]:
+    """Count the owners that each blob of an idle node should have, without reading its holds."""
+    roots: list[Iterable[Cid]] = [row.cids for row in node.scheduler.sink.rows.values()]
+    roots += ([file.cid] for file in node.files.view())
+    for job in node.standing.jobs.values():
+        roots += [job.row.order.spec.cids, *(each.outcome.cids for each in job.unreleased)]
+    for duty in node.standing_member.view():
+        roots += [duty.program, *(result.cids for result in duty.results)]
+        roots += ([task.input] for task in duty.tasks if duty.is_unfinished(task.task))
+    roots += ([cid] for cid in node.recovery.pins())
+    roots.append([each.listed.cid for each in node.sky.held()])
+    roots += (each.row.spec.cids for each in node.services.view() if not each.row.stopped)
+    return Counter(cid for cids in roots for cid in dict.fromkeys(cids))
+
+
+def owner_counts(node: Node) -> dict[Cid, int]:
+    """Return the number of owners of each blob that a node holds or has stored."""
+    owners = node.blobs.holds.owners
+    return {cid: sum(map(len, owners.get(cid, {}).values())) for cid in (*node.blobs.pins, *owners)}

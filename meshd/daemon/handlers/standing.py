@@ -324,7 +324,8 @@ class StandingApi:
                 return "certificate-revoked"
             if self._context.node.router.directory.is_gone(member.row.node):
                 return "holder-gone"
-        is_lost = not job.lacking.difference(job.repairing).isdisjoint(job.row.order.spec.cids)
+        pins = self._context.node.blobs.pins
+        is_lost = any(c not in pins and c not in job.repairing for c in job.row.order.spec.cids)
         if is_lost and member.state not in ("running", "stopped"):
             return DAMAGED
         is_asked = any(member.row.node == each.node for each in job.awaited)

@@ -19,12 +19,12 @@ import msgspec
 from meshd.core import (
     BlobFailed,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     Event,
     OwnerKind,
     PayloadArrived,
+    RunReleased,
     ShardFinished,
     Started,
     TimerFired,
@@ -138,8 +138,8 @@ class Publications:
         match event:
             case PayloadArrived(port=port):
                 return self._on_payload(event, now) if port == FILE_PORT else []
-            case BlobUnwanted(cid=cid):
-                return self._on_unwanted(cid, now) if self._made else []
+            case RunReleased(run=run):
+                return self._on_released(run, now)
             case BlobStored() | BlobFailed():
                 return self._on_fetched(event, now) if self._copies else []
             case ShardFinished():
@@ -189,17 +189,14 @@ class Publications:
             self._made[finished.run] = _Made(finished.output, files, now)
         return [BlobStored(file.cid, file.size) for file in files]
 
-    def _on_unwanted(self, cid: Cid, now: Instant) -> list[Effect]:
+    def _on_released(self, run: str, now: Instant) -> list[Effect]:
         """Release the files of a run whose lease has ended, and ask what became of its result."""
-        runs = [run for run, made in self._made.items() if made.listing == cid]
-        held = {shard.run for shard in self._scheduler.runner.held.values()} if runs else set()
-        effects: list[Effect] = []
-        for run in (run for run in runs if run not in held):
-            made = self._made.pop(run)
-            self._files.holds.release(OwnerKind.OUTPUTS, run)
-            if made.outputs is not None:
-                effects += self.unsettled.ask_now((made.outputs, 0), now)
-        return effects
+        held = self._scheduler.runner.held.values()
+        if run not in self._made or any(each.run == run and each.publishes for each in held):
+            return []
+        made = self._made.pop(run)
+        self._files.holds.release(OwnerKind.OUTPUTS, run)
+        return [] if made.outputs is None else self.unsettled.ask_now((made.outputs, 0), now)
 
     def _on_accepted(self, source: NodeId, request: PublishOutputs, now: Instant) -> list[Effect]:
         """Publish a run's files. The coordinator repeats its request until it has the reply."""

@@ -11,7 +11,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
-from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Note
+from meshd.core import BlobFailed, BlobStored, BlobWanted, Effect, Note, OwnerKind
 from meshd.core.storage import DAMAGED, Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.choice import SOURCE_FAULTS
@@ -49,7 +49,7 @@ SILENCE_NS = 30 * 24 * HOUR
 
 
 class Collection:
-    """Pins, repairs, releases and forgets what the standing jobs of an origin have stored."""
+    """Holds, repairs, releases and forgets what the standing jobs of an origin have stored."""
 
     def __init__(
         self, me: NodeId, router: Router, trust: Trust, stored: PinSet, retention: Retention
@@ -58,32 +58,45 @@ class Collection:
         self._me = me
         self._router = router
         self._stored = stored
+        self._holds = stored.holds
         self._retention = retention
 
     def size_of(self, outcome: FileOutcome) -> int:
         return sum(self._stored.sizes.get(cid, 0) for cid in outcome.cids)
 
-    def pin(self, job: StandingJob, now: Instant) -> list[Effect]:
-        """Pin the blobs of a new or restored job, and repair those that are not on the disk."""
-        job.lacking = {cid for cid in job.cids if cid not in self._stored}
-        pins = [self._pin(cid) for cid in job.pins]
-        return [
-            *pins,
-            *(effect for cid in sorted(job.lacking) for effect in self._repair(job, cid, now)),
-        ]
+    def hold(self, job: StandingJob, now: Instant) -> list[Effect]:
+        """Hold the blobs of a new or restored job, and repair those that are not on the disk."""
+        self._holds.declare(OwnerKind.STANDING_JOB, job.name, job.row.order.spec.cids)
+        for result in job.unreleased:
+            self._hold_result(job, result.number, result.outcome.cids)
+        missing = sorted({cid for cid in job.cids if cid not in self._stored})
+        job.repairing = {cid: BlobRepair(self._router.steady.read(now)) for cid in missing}
+        return [effect for cid in missing for effect in self._repair(job, cid)]
 
-    def _pin(self, cid: Cid) -> BlobWanted:
-        return BlobWanted(cid, self._me, FETCH_NS)
+    def _hold_result(self, job: StandingJob, number: int, cids: tuple[Cid, ...]) -> None:
+        self._holds.declare(OwnerKind.STANDING_RESULT, (job.name, number), cids)
+
+    def hold_arriving(self, member: MemberProgress) -> None:
+        """Hold the results that are being fetched from a member, and no others of it."""
+        cids = (cid for task in member.fetching for cid in member.announced[task].cids)
+        self._holds.declare(OwnerKind.STANDING_RESULT, (member.row.job, member.row.node), cids)
+
+    def remove(self, job: StandingJob) -> None:
+        """Release all blobs of a job that has been deleted."""
+        self._holds.release(OwnerKind.STANDING_JOB, job.name)
+        for part in (*job.sizes, *job.members):
+            self._holds.release(OwnerKind.STANDING_RESULT, (job.name, part))
 
     def set_order(self, job: StandingJob, order: StandingOrder) -> list[Effect]:
         """Store a job's new order, whose program takes the place of the old one."""
-        unpinned = [BlobUnwanted(cid) for cid in job.row.order.spec.cids if cid not in job.lacking]
         job.row = replace(job.row, order=order)
-        pinned = [self._pin(cid) for cid in order.spec.cids if cid not in job.lacking]
-        return [job.persist(), *pinned, *unpinned, *self._end_needless_repairs(job)]
+        self._holds.declare(OwnerKind.STANDING_JOB, job.name, order.spec.cids)
+        _end_needless_repairs(job)
+        return [job.persist()]
 
     def add(self, job: StandingJob, result: CollectedResult) -> list[Effect]:
-        """Store a result, which takes over the references with which its blobs were fetched."""
+        """Store a result whose blobs have arrived."""
+        self._hold_result(job, result.number, result.outcome.cids)
         job.add(result, self.size_of(result.outcome))
         oldest = result.number - origin_rows.COLLECTED_MAX
         return [result.persist(), *([job.forget(oldest)] if oldest in job.results else [])]
@@ -93,23 +106,22 @@ class Collection:
     def release(self, job: StandingJob, through: int, now: Instant) -> list[Effect]:
         """Release the results up to a number, which a user has saved."""
         through = min(through, job.last)
-        effects = self._release(job, through)
+        size_bytes = job.size_bytes
+        self._release(job, through)
         expired = min(job.row.expired, job.row.released - through)
         job.row = replace(job.row, expired=expired)
         soon = self._router.steady.read(now) + self._router.pace.stretch(RELEASE_NS)
-        for repair in job.repairing.values() if effects else ():
+        for repair in job.repairing.values() if job.size_bytes < size_bytes else ():
             if repair.code == "store-full":
                 repair.retry_at = min(repair.retry_at, soon)
-        return [job.persist(), *effects, *self._end_needless_repairs(job)]
+        _end_needless_repairs(job)
+        return [job.persist()]
 
-    def _release(self, job: StandingJob, through: int) -> list[Effect]:
-        effects: list[Effect] = []
+    def _release(self, job: StandingJob, through: int) -> None:
         for number in list(takewhile(lambda each: each <= through, job.sizes)):
             job.size_bytes -= job.sizes.pop(number)
-            cids = job.results[number].outcome.cids
-            effects += [BlobUnwanted(cid) for cid in cids if cid not in job.lacking]
+            self._hold_result(job, number, ())
         job.row = replace(job.row, released=max(job.row.released, through))
-        return effects
 
     def next_expiry(self, job: StandingJob) -> Instant | None:
         """Return when the retention next deletes one of a job's results, or None."""
@@ -122,17 +134,17 @@ class Collection:
         """Release the results beyond the retention. Its limit on size spares the newest."""
         steady = self._router.steady.read(now)
         before = job.row.released
-        effects: list[Effect] = []
         while self._retention and job.sizes:
             oldest = job.results[next(iter(job.sizes))]
             size_bytes = job.size_bytes if len(job.sizes) > 1 else 0
             if not self._retention.is_exceeded(oldest.stored_at, size_bytes, steady):
                 break
-            effects += self._release(job, oldest.number)
+            self._release(job, oldest.number)
         if job.row.released == before:
             return []
         job.row = replace(job.row, expired=job.row.expired + job.row.released - before)
-        return [job.persist(), *effects, *self._end_needless_repairs(job)]
+        _end_needless_repairs(job)
+        return [job.persist()]
 
     def forget_confirmed(
         self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
@@ -159,12 +171,10 @@ class Collection:
 
     def on_damaged(self, job: StandingJob, cid: Cid, now: Instant) -> list[Effect]:
         """Ask the members for a damaged blob of the program or of an unreleased result."""
-        uses = 0 if cid in job.lacking else job.cids.count(cid)
-        if not uses:
+        if cid in job.repairing or cid not in job.cids:
             return []
-        job.lacking.add(cid)
-        # In the other order, these would cancel the fetch's reference instead of the old ones.
-        return [*[BlobUnwanted(cid)] * uses, *self._repair(job, cid, now)]
+        job.repairing[cid] = BlobRepair(self._router.steady.read(now))
+        return self._repair(job, cid)
 
     def _holders(self, job: StandingJob, cid: Cid, repair: BlobRepair) -> list[NodeId]:
         """Return the members that may have a blob. They keep a result until they need the space."""
@@ -174,32 +184,34 @@ class Collection:
         trusted = [node for node in others if not self._trust.is_revoked(node)]
         return [node for node in trusted[:ASKED_MAX] if repair.denials[node] < DENIALS_MAX]
 
-    def _repair(self, job: StandingJob, cid: Cid, now: Instant) -> list[Effect]:
+    def _repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
         """Fetch a lacking blob again, or give it up if no member is left to ask.
 
         A failed fetch has only the error of the member that it names, so the members take turns.
         """
-        if cid not in job.lacking:  # Its result has just been given up because of another blob.
+        if cid not in job.repairing:  # Its result has just been given up because of another blob.
             return []
-        repair = job.repairing.setdefault(cid, BlobRepair(self._router.steady.read(now)))
+        repair = job.repairing[cid]
         nodes = self._holders(job, cid, repair)
         if not nodes:
             return self._give_up(job, cid)
         repair.asked = asked = nodes.pop(repair.failures % len(nodes))
         wait_ns = self._router.pace.stretch(FETCH_NS)
         priority = job.row.order.spec.priority
-        return [BlobWanted(cid, asked, wait_ns, priority, fallbacks=tuple(nodes))]
+        is_program = cid in job.row.order.spec.cids
+        kind = OwnerKind.STANDING_JOB if is_program else OwnerKind.STANDING_RESULT
+        return [BlobWanted(cid, asked, wait_ns, priority, fallbacks=tuple(nodes), owner=kind)]
 
     def on_repaired(
         self, job: StandingJob, event: BlobStored | BlobFailed, now: Instant
     ) -> list[Effect]:
-        """Pin a lacking blob that is stored again, or plan the retry of a fetch that has failed."""
+        """End the repair of a blob that is stored again, or plan the retry of a failed fetch."""
         cid = event.cid
         if isinstance(event, BlobStored):
-            job.lacking.remove(cid)
-            return [*[self._pin(cid)] * job.cids.count(cid), *self._end_repair(job, cid)]
-        repair = job.repairing.get(cid)
-        if repair is None or repair.asked is None:
+            del job.repairing[cid]
+            return []
+        repair = job.repairing[cid]
+        if repair.asked is None:
             return []
         steady = self._router.steady.read(now)
         if event.code != "fetch-timeout":
@@ -225,23 +237,13 @@ class Collection:
             if steady >= repair.silent_since + SILENCE_NS:
                 effects += self._give_up(job, cid)
             elif repair.asked is None and steady >= repair.retry_at:
-                effects += self._repair(job, cid, now)
+                effects += self._repair(job, cid)
         return effects
-
-    def _end_repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
-        """Forget the repair of a blob, and drop the reference of its fetch if it has one."""
-        repair = job.repairing.pop(cid, None)
-        return [BlobUnwanted(cid)] if repair and repair.asked else []
-
-    def _end_needless_repairs(self, job: StandingJob) -> list[Effect]:
-        """Forget the lacking blobs that neither the program nor an unreleased result uses."""
-        needless = sorted(job.lacking.difference(job.cids)) if job.lacking else []
-        job.lacking.difference_update(needless)
-        return [effect for cid in needless for effect in self._end_repair(job, cid)]
 
     def _give_up(self, job: StandingJob, cid: Cid) -> list[Effect]:
         """Turn the results that need a lost blob into errors. A user can store a program again."""
-        effects = self._end_repair(job, cid)
+        job.repairing.pop(cid, None)
+        effects: list[Effect] = []
         message = "the result was damaged on the disk of the job's origin, and had no other copy"
         for result in [each for each in job.unreleased if cid in each.outcome.cids]:
             outcome = result.outcome
@@ -250,6 +252,13 @@ class Collection:
             job.size_bytes -= job.sizes[result.number]
             job.sizes[result.number] = 0
             note = Note("standing-result-lost", {"job": job.name, "number": result.number})
-            others = (BlobUnwanted(each) for each in outcome.cids if each not in job.lacking)
-            effects += [lost.persist(), *others, note]
-        return [*effects, *self._end_needless_repairs(job)]
+            self._hold_result(job, result.number, ())
+            effects += [lost.persist(), note]
+        _end_needless_repairs(job)
+        return effects
+
+
+def _end_needless_repairs(job: StandingJob) -> None:
+    """End the repairs of the blobs that neither the program nor an unreleased result uses."""
+    for cid in sorted(job.repairing.keys() - job.cids) if job.repairing else ():
+        del job.repairing[cid]

@@ -47,7 +47,7 @@ class TaskRow(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Repair:
-    """A task that waits for its file to be stored again. It has no reference to the file."""
+    """A task that waits for its file to be stored again."""
 
     failure: FileOutcome
     """The task's outcome if the file does not return."""
@@ -83,8 +83,6 @@ class Duty:
     """Time at which the report follows the results that have been pushed ahead of it."""
     missing: set[Cid] = field(default_factory=set)
     """The blobs of the programs that have not arrived, or were damaged."""
-    unfetched: set[Cid] = field(default_factory=set)
-    """The missing blobs that are not being fetched. They are requested with the next report."""
     fetch_code: str = ""
     """The reason why a fetch of a missing blob has last failed, or "" if none has."""
     fetch_failures: int = 0
@@ -138,13 +136,6 @@ class Duty:
     def is_over(self) -> bool:
         """Whether the job has been stopped, and its origin has all of its outcomes."""
         return self.row.stopped and not self.published
-
-    @property
-    def pins(self) -> list[Cid]:
-        """The blobs that this job has pinned or is fetching, once for each reference."""
-        program = (cid for cid in self.program if cid not in self.unfetched)
-        inputs = (task.input for task in (*self.queued.values(), *self.running.values()))
-        return [*program, *inputs, *(cid for result in self.results for cid in result.cids)]
 
     def task_id(self, me: NodeId, file: PublishedFile) -> JobId:
         """Return the id of this job's task for a file of the node `me`."""

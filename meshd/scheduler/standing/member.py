@@ -17,13 +17,13 @@ from meshd.core import (
     BlobDamaged,
     BlobFailed,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     Event,
     FileAdded,
     JobCancelled,
     Note,
+    OwnerKind,
     PayloadArrived,
     Persist,
     ReportJob,
@@ -107,7 +107,7 @@ class StandingMember:
         self._scheduler = scheduler
         self._trust = trust
         self._files = files
-        self._stored = blobs.pins
+        self._blobs = blobs
         self._pace = router.pace
         self._courier = standing_courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
@@ -154,8 +154,7 @@ class StandingMember:
                 return self._on_job_report(duty, event, now)
             case BlobStored(cid=cid) if cid in duty.missing or duty.repairing:
                 return self._on_stored(duty, cid, now)
-            case BlobFailed(cid=cid) if cid in duty.missing - duty.unfetched:
-                duty.unfetched.add(cid)
+            case BlobFailed(cid=cid) if cid in duty.missing:
                 duty.fetch_code = event.code
                 if duty.key not in self.retries:
                     fetch_at = now + FETCH_BACKOFF.delay_ns(duty.fetch_failures)
@@ -185,7 +184,7 @@ class StandingMember:
         return effects
 
     def _restore(self, started: Started, now: Instant) -> list[Effect]:
-        """Reload the jobs and their tasks, and pin their blobs again."""
+        """Reload the jobs and their tasks, and hold their blobs again."""
         tasks: dict[tuple[NodeId, JobId], list[TaskRow]] = defaultdict(list)
         heard_at = self._router.steady.read(now)
         for key, value in started.rows:
@@ -198,9 +197,8 @@ class StandingMember:
                 tasks[row.origin, row.job].append(row)
         effects: list[Effect] = []
         for duty in self.view():
-            duty.missing = {cid for cid in duty.program if cid not in self._stored}
-            duty.unfetched = set(duty.missing)
-            effects += [BlobWanted(cid, self._me, FETCH_NS) for cid in duty.pins]
+            duty.missing = {cid for cid in duty.program if cid not in self._blobs.pins}
+            self._hold(duty, duty.program)
         # A run that has ended may remove its file, so all jobs must know their tasks by then.
         self._removals.restore(started.rows)
         for duty in self.view():
@@ -261,7 +259,7 @@ class StandingMember:
         duty = Duty(row, steady.read(now))
         self._duties[duty.key] = duty
         duty.missing = set(duty.program)
-        duty.unfetched = set(duty.program)
+        self._hold(duty, duty.program)
         effects: list[Effect] = [duty.persist()]
         for file in filter(self._files.is_final, self._files.view()):
             if steady.latest(file.published_at) >= since:
@@ -293,9 +291,9 @@ class StandingMember:
     def _on_collected(self, duty: Duty, tasks: tuple[JobId, ...], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for task in tasks:
-            if (result := duty.take_result(task)) is not None:
+            if duty.take_result(task) is not None:
                 self.retries.reset_backoff(duty.key)
-                effects += [duty.forget(task), *map(BlobUnwanted, result.cids)]
+                effects.append(self._tasks.forget(duty, task))
         for each in self._duties.values() if effects else ():
             if each.room_code:
                 each.room_failures = 0
@@ -303,7 +301,7 @@ class StandingMember:
                 each.start_at = min(each.start_at or soon, soon)
         if effects and (duty.unannounced() or duty.is_over):
             effects += self._report(duty, now)
-        elif effects and not duty.uncollected and not duty.unfetched:
+        elif effects and not duty.uncollected and not self._requests(duty):
             self.retries.remove(duty.key)
         return persist_first(effects)
 
@@ -312,7 +310,8 @@ class StandingMember:
         del self._duties[duty.key]
         self.retries.remove(duty.key)
         effects = [Persist(duty.row_key, None), *self._tasks.discard(duty)]
-        effects += [*map(BlobUnwanted, duty.pins), *self._removals.review_all()]
+        self._hold(duty, ())
+        effects += self._removals.review_all()
         return [*effects, Note("standing-ended", {"job": duty.row.order.job, "reason": reason})]
 
     # --- programs -------------------------------------------------------------------------------
@@ -332,12 +331,21 @@ class StandingMember:
         """Change a job's orders, and drop the blobs that neither of its programs needs."""
         before = set(duty.program)
         duty.row = row
-        dropped = before.difference(duty.program)
-        added = set(duty.program) - before
-        effects: list[Effect] = [BlobUnwanted(cid) for cid in sorted(dropped - duty.unfetched)]
-        duty.missing = (duty.missing - dropped) | added
-        duty.unfetched = (duty.unfetched - dropped) | added
-        return [duty.persist(), *effects]
+        duty.missing = {cid for cid in duty.program if cid in duty.missing or cid not in before}
+        self._hold(duty, duty.program)
+        return [duty.persist()]
+
+    def _hold(self, duty: Duty, cids: tuple[Cid, ...]) -> None:
+        self._blobs.holds.declare(OwnerKind.DUTY, (duty.row.order.job, duty.row.origin), cids)
+
+    def _requests(self, duty: Duty) -> list[Effect]:
+        """Return the requests for the missing blobs that are not on their way from the origin."""
+        origin = duty.row.origin
+        return [
+            BlobWanted(cid, origin, self._pace.stretch(FETCH_NS), owner=OwnerKind.DUTY)
+            for cid in sorted(duty.missing)
+            if (fetch := self._blobs.progress(cid)) is None or fetch.source != origin
+        ]
 
     def _promote(self, duty: Duty, now: Instant) -> list[Effect]:
         """Let a successor take over if it can run, or if the old program is incomplete too."""
@@ -352,9 +360,6 @@ class StandingMember:
 
     def _on_stored(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
         effects = self._tasks.review_repairs(duty, now)
-        if cid in duty.unfetched:  # It has come by other means, and the reference repeats this.
-            duty.unfetched.remove(cid)
-            return [*effects, BlobWanted(cid, self._me, FETCH_NS)]
         if cid in duty.missing:
             duty.missing.remove(cid)
             if not duty.missing:
@@ -368,11 +373,10 @@ class StandingMember:
     def _on_damaged(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
         """Repeat the tasks that a damaged blob affects, and fetch it again if it is a program's."""
         effects = self._tasks.on_damaged(duty, cid, now)
-        if cid in duty.program and cid not in duty.missing:
+        is_program = cid in duty.program and cid not in duty.missing
+        if is_program:
             duty.missing.add(cid)
-            duty.unfetched.add(cid)
-            effects.append(BlobUnwanted(cid))
-        if effects:
+        if effects or is_program:
             self.retries.add(duty.key, now)
         return effects
 
@@ -465,12 +469,9 @@ class StandingMember:
         sent = self.retries.send(duty.key, [row.origin], report, now)
         if duty.is_over:
             return [*self._discard(duty, "stopped"), *sent]
-        patience_ns = self._pace.stretch(FETCH_NS)
-        wanted = [BlobWanted(cid, row.origin, patience_ns) for cid in sorted(duty.unfetched)]
-        duty.unfetched.clear()
         if not duty.uncollected:
             self.retries.remove(duty.key)
-        return [*sent, *wanted]
+        return [*sent, *self._requests(duty)]
 
     def _state(self, duty: Duty) -> str:
         if duty.row.stopped:

@@ -16,11 +16,11 @@ from meshd.core import (
     BlobDamaged,
     BlobFailed,
     BlobStored,
-    BlobUnwanted,
     BlobWanted,
     Effect,
     Event,
     Note,
+    OwnerKind,
     PayloadArrived,
     Persist,
     StandingJobRemoved,
@@ -166,7 +166,7 @@ class StandingOrigin:
                 self.retries.add(member, now)
 
     def _on_blob_event(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
-        jobs = [job for job in self.jobs.values() if event.cid in job.lacking]
+        jobs = [job for job in self.jobs.values() if event.cid in job.repairing]
         effects = [each for job in jobs for each in self._collection.on_repaired(job, event, now)]
         members = list(self._fetching)
         return effects + [each for member in members for each in self._on_blob(member, event, now)]
@@ -198,7 +198,7 @@ class StandingOrigin:
         for member in job.members.values():
             self.retries.add(member, now)
         rows = [job.persist(), *(member.persist() for member in job.members.values())]
-        return [*rows, *self._collection.pin(job, now)]
+        return [*rows, *self._collection.hold(job, now)]
 
     def _replace(self, job: StandingJob, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
         """Give a job a new program, and any new nodes. An unchanged program keeps its version."""
@@ -239,16 +239,16 @@ class StandingOrigin:
     def _remove(self, job: StandingJob, now: Instant) -> list[Effect]:
         """Delete a job. A member that misses the message learns it from its next report."""
         del self.jobs[job.name]
+        self._collection.remove(job)
         keys = [STANDING_JOB_ROW + job.name, *(each.key for each in job.results.values())]
         effects: list[Effect] = [Persist(key, None) for key in keys]
         for node, member in job.members.items():
             self._fetching.pop(member, None)
             self._confirm_at.pop(member, None)
             self.retries.remove(member)
-            cids = (cid for task in member.fetching for cid in member.announced[task].cids)
-            effects += [Persist(member.key, None), *map(BlobUnwanted, cids)]
+            effects.append(Persist(member.key, None))
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
-        return persist_first([*effects, *map(BlobUnwanted, job.pins)])
+        return persist_first(effects)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for key, value in rows:
@@ -270,7 +270,7 @@ class StandingOrigin:
                 self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
         # The retention waits for a timer, by which all that share a blob have pinned it.
         self._review_at = now if self.jobs else None
-        return [effect for job in self.jobs.values() for effect in self._collection.pin(job, now)]
+        return [effect for job in self.jobs.values() for effect in self._collection.hold(job, now)]
 
     # --- orders ---------------------------------------------------------------------------------
 
@@ -378,7 +378,11 @@ class StandingOrigin:
                 priority = URGENT_PRIORITY if outcome.urgent else job.row.order.spec.priority
                 wait_ns = self._pace.stretch(FETCH_NS)
                 node = member.row.node
-                effects += [BlobWanted(cid, node, wait_ns, priority) for cid in outcome.cids]
+                effects += [
+                    BlobWanted(cid, node, wait_ns, priority, owner=OwnerKind.STANDING_RESULT)
+                    for cid in outcome.cids
+                ]
+        self._collection.hold_arriving(member)
         if member.fetching:
             self._fetching[member] = None
         else:
@@ -423,7 +427,6 @@ class StandingOrigin:
             if isinstance(event, BlobFailed):
                 member.code = event.code
                 del member.fetching[task], member.announced[task]
-                effects += [BlobUnwanted(cid) for cid in outcome.cids if cid != event.cid]
             elif not member.fetching[task]:
                 del member.fetching[task]
                 effects += self._collect(job, member, outcome, now)
@@ -436,7 +439,7 @@ class StandingOrigin:
         del member.announced[outcome.task]
         if job.is_full:
             member.code = "sink-full"
-            return list(map(BlobUnwanted, outcome.cids))
+            return []
         member.code = ""
         member.uncollected = max(0, member.uncollected - 1)
         steady = self._router.steady.read(now)

@@ -152,10 +152,8 @@ class StandingJob:
     """The bytes of each result that has not been released, by number."""
     size_bytes: int = 0
     """The sum of `sizes`."""
-    lacking: set[Cid] = field(default_factory=set)
-    """The blobs of the program and of unreleased results that were damaged or have vanished."""
     repairing: dict[Cid, BlobRepair] = field(default_factory=dict)
-    """The lacking blobs that are being fetched from members, or wait for a retry."""
+    """The damaged or vanished blobs that are being fetched from members, or wait for a retry."""
     is_replaced: bool = False
     """Whether a user has replaced the program since this node started.
 
@@ -176,12 +174,6 @@ class StandingJob:
         """The blobs of the program and of the unreleased results, once for each use."""
         kept = (cid for each in self.unreleased for cid in each.outcome.cids)
         return [*self.row.order.spec.cids, *kept]
-
-    @property
-    def pins(self) -> list[Cid]:
-        """The blobs that this job has pinned or is fetching again, once for each reference."""
-        fetching = (cid for cid, repair in self.repairing.items() if repair.asked)
-        return [*(cid for cid in self.cids if cid not in self.lacking), *fetching]
 
     @property
     def repair_code(self) -> str:

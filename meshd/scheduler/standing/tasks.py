@@ -16,14 +16,13 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import (
-    BlobUnwanted,
-    BlobWanted,
     Effect,
     JobCancelled,
     JobForgotten,
     JobSubmitted,
     Note,
     OpenBlob,
+    OwnerKind,
     ReportJob,
 )
 from meshd.core.storage import DAMAGED
@@ -33,7 +32,6 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs.job_ids import is_task, parse_id, task_run_id
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus
-from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing.duty import Duty, Repair, TaskRow
 from meshd.scheduler.standing.removals import Removals
 from protocols.bounds import DEADLINE_S_MAX
@@ -125,10 +123,17 @@ class Tasks:
             duty.queued[task.task] = task
         else:
             duty.running[job] = task
-        return list(map(self._pin, cids))
+        self._hold(duty, task.task, cids)
+        return []
 
-    def _pin(self, cid: Cid) -> BlobWanted:
-        return BlobWanted(cid, self._me, FETCH_NS)
+    def _hold(self, duty: Duty, task: JobId, cids: Iterable[Cid]) -> None:
+        """Declare what a task needs: its file until it has an outcome, and then its result."""
+        self._blobs.holds.declare(OwnerKind.TASK, (duty.row.order.job, task), cids)
+
+    def forget(self, duty: Duty, task: JobId) -> Effect:
+        """Release a task's blobs, and return the deletion of its row."""
+        self._hold(duty, task, ())
+        return duty.forget(task)
 
     def enqueue(self, duty: Duty, file: PublishedFile, now: Instant) -> list[Effect]:
         """Add the task for a matching file, unless it exists or the backlog is full."""
@@ -168,19 +173,17 @@ class Tasks:
 
     def cancel(self, duty: Duty, now: Instant) -> list[Effect]:
         """Give each file that has no result the outcome "cancelled"."""
-        queued = list(duty.queued.values())
-        waiting = [*queued, *(repair.failure for repair in duty.repairing.values())]
+        waiting = [*duty.queued.values(), *(repair.failure for repair in duty.repairing.values())]
         duty.queued.clear()
         duty.repairing.clear()
         duty.room_code = ""
         outcomes = (_failed(task, "cancelled", "") for task in waiting)
         effects = [effect for each in outcomes for effect in self._finish(duty, each, now)]
-        unpinned = (BlobUnwanted(task.input) for task in queued)
-        return [*effects, *unpinned, *map(JobCancelled, duty.running)]
+        return [*effects, *map(JobCancelled, duty.running)]
 
     def discard(self, duty: Duty) -> list[Effect]:
-        """Delete all tasks with their runs. The caller drops the references to their blobs."""
-        rows = [duty.forget(task) for task in list(duty.published)]
+        """Delete all tasks with their runs."""
+        rows = [self.forget(duty, task) for task in list(duty.published)]
         return [*rows, *(effect for job in duty.running for effect in _abort(job))]
 
     # --- the end of a run -----------------------------------------------------------------------
@@ -209,7 +212,7 @@ class Tasks:
         if code not in NO_ROOM:
             task = duty.running.pop(job)
             failure = _failed(task, code, _damage_message("file or the program"))
-            return [*_abort(job), *self._repeat(duty, failure, now), BlobUnwanted(task.input)]
+            return [*_abort(job), *self._repeat(duty, failure, now)]
         duty.room_code = code
         duty.start_at = now + self._router.pace.stretch(ROOM_BACKOFF.delay_ns(duty.room_failures))
         duty.room_failures += 1
@@ -236,15 +239,16 @@ class Tasks:
             duty.room_code = ""
             duty.room_failures = 0
             duty.start_at = now
-        return [*self._finish(duty, task, now), BlobUnwanted(task.input), JobForgotten(job)]
+        return [*self._finish(duty, task, now), JobForgotten(job)]
 
     def _finish(self, duty: Duty, task: FileOutcome, now: Instant) -> list[Effect]:
-        """Store a task's outcome and pin its result, and remove its file if the job says so."""
+        """Store a task's outcome and hold its result, and remove its file if the job says so."""
         # A run of the first program is not stamped, and neither is a task that has had no run.
         version = task.version or (1 if duty.starts[task.task] else duty.row.order.version)
         outcome = replace(task, finished_at=now, version=version)
         duty.add_result(outcome)
-        effects: list[Effect] = [duty.persist_task(outcome), *map(self._pin, outcome.cids)]
+        self._hold(duty, task.task, outcome.cids)
+        effects: list[Effect] = [duty.persist_task(outcome)]
         if outcome.code == "ok" and duty.latest_order.removes_files:
             return [*effects, *self._removals.request(outcome)]
         return [*effects, *self._removals.review(outcome.file)]
@@ -261,11 +265,10 @@ class Tasks:
             for key in [key for key, task in table.items() if task.input == cid]:
                 failure = _failed(table.pop(key), DAMAGED, _damage_message("file"))
                 effects += _abort(key if table is duty.running else None)
-                effects += [BlobUnwanted(cid), *self._repeat(duty, failure, now)]
+                effects += self._repeat(duty, failure, now)
         for result in [each for each in duty.results if cid in each.cids]:
             duty.take_result(result.task)
             message = f"{_damage_message('result')}, and the file was no longer there to run again"
-            effects += map(BlobUnwanted, result.cids)
             effects += self._repeat(duty, _failed(result, DAMAGED, message), now)
         return effects
 
@@ -281,10 +284,11 @@ class Tasks:
     def _queue(self, duty: Duty, failure: FileOutcome, now: Instant) -> list[Effect]:
         """Queue a task, or let it wait for its file and end in `failure` if that stays away."""
         task = replace(failure, code="", message="", finished_at=0, version=0)
+        self._hold(duty, task.task, [task.input])
         if task.input in self._blobs.pins:
             duty.queued[task.task] = task
             duty.queued.move_to_end(task.task, last=not duty.starts[task.task])
-            return [duty.persist_task(task), self._pin(task.input)]
+            return [duty.persist_task(task)]
         duty.repairing[task.task] = Repair(failure, now + self._router.pace.stretch(REPAIR_NS))
         # The blob of a removed file stays in the store's cache until its space is needed.
         lookup = [OpenBlob(task.input)] if self._blobs.progress(task.input) is None else []
