@@ -296,7 +296,7 @@ def keep(
 
 
 def ls(home: Home = None, json: Json = False) -> None:
-    """List the blobs in the daemon's store.
+    """List the blobs in the daemon's store, and what holds each of them.
 
     Example: meshd blob ls
     """
@@ -305,5 +305,13 @@ def ls(home: Home = None, json: Json = False) -> None:
         "CID": "cid",
         "SIZE": lambda row: format_bytes(row["bytes"]),
         "KEPT": lambda row: "yes" if row["kept"] else "while space lasts",
+        "HELD BY": lambda row: "; ".join(map(_owner_text, row.get("held_by", ()))),
     }
     print_records(rows, columns, "no blobs; put one with: meshd blob put FILE", json=json)
+
+
+def _owner_text(owner: dict[str, Any]) -> str:
+    """Describe the owners of one kind by their first two names, and their number if it is more."""
+    names = owner["names"][:2]
+    text = f"{owner['kind']} {', '.join(names)}".strip()
+    return f"{text} ({owner['count']:,} holds)" if owner["count"] > max(1, len(names)) else text

@@ -40,7 +40,7 @@ def disk(home: Home = None, json: Json = False) -> None:
         print_json(usage)
         return
     columns: Columns = {
-        "PART": lambda part: f"{_TITLES.get(part['kind'], part['kind'])} {part['name']}".strip(),
+        "PART": _title,
         "FILES": lambda part: f"{part['count']:,}",
         "SIZE": lambda part: format_bytes(part["bytes"]),
         "TO FREE IT": "advice",
@@ -56,6 +56,11 @@ def disk(home: Home = None, json: Json = False) -> None:
     if usage["damaged"] or usage["repaired"]:
         counts = f"{usage['damaged']:,} deleted, {usage['repaired']:,} repaired"
         print_line(f"Damaged blobs since the daemon started: {counts}.")
+
+
+def _title(part: dict[str, Any]) -> str:
+    owner = f"of {part['held_by']}" if part.get("held_by") else part["name"]
+    return f"{_TITLES.get(part['kind'], part['kind'])} {owner}".strip()
 
 
 def _shortened(parts: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:

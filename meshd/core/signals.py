@@ -290,10 +290,7 @@ class BlobPushed:
 
 @dataclass(frozen=True, slots=True)
 class BlobUnwanted:
-    """A request to release one reference to a blob, held by a `BlobWanted` or as a shard's output.
-
-    When the last reference is released, any download of the blob ends and the blob may be evicted.
-    """
+    """A request to end the hold of a `BlobWanted` without an owner. No machine sends it."""
 
     cid: Cid
 

@@ -14,9 +14,8 @@ DAMAGED = "blob-damaged"
 class BlobDamaged:
     """A report that a stored blob did not match its hash or had vanished, and has been deleted.
 
-    The blob's references remain, and `BlobUnwanted` drops them as usual. They pin the blob again
-    if it is stored anew. A driver posts this event before it reports any failure that follows from
-    the damage.
+    The holds on the blob remain, and keep it again if it is stored anew. A driver posts this event
+    before it reports any failure that follows from the damage.
     """
 
     cid: Cid

@@ -63,7 +63,7 @@ from meshd.network.retries import RETURN_EVENTS, RetryQueue
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.stored_rows import check_rows
-from meshd.node.subscribers import Part, subscribers_among
+from meshd.node.subscribers import OWNERS_ONLY, Part, subscribers_among
 from meshd.orbits.sky.timescale import DAY
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
@@ -512,7 +512,12 @@ class Node:
         """Pass an event to its subscribers, deliver their signals, and return the other effects."""
         joined: list[Effect] = []
         kind = type(event.message) if type(event) is MessageReceived else type(event)
+        is_about_blob = kind in OWNERS_ONLY
         for part in self._subscribers[kind]:
+            if is_about_blob and part in OWNERS_ONLY[kind]:
+                owners = self.blobs.holds.owners.get(event.cid, {})  # type: ignore[union-attr]
+                if owners.keys().isdisjoint(OWNERS_ONLY[kind][part]):
+                    continue
             self._touched |= 1 << part
             effects = self._machines[part].handle(event, now)
             if effects:

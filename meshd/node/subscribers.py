@@ -53,6 +53,7 @@ from meshd.core import (
     NodeLocated,
     OriginalsChanged,
     OutagesChanged,
+    OwnerKind,
     PassMissed,
     PathFound,
     PayloadAccepted,
@@ -147,6 +148,27 @@ _HEALTH_EVENTS = (
     *(StatementAccepted, PayloadArrived, TrustRevoked, NodeForgotten),
 )
 """The events that `Health` receives, after all machines whose state it reads."""
+
+_OWNERS: dict[int, tuple[OwnerKind, ...]] = {
+    Part.FILES: (OwnerKind.FILE, OwnerKind.TASK),  # A watched folder also repairs a task's file.
+    Part.STANDING: (OwnerKind.STANDING_JOB, OwnerKind.STANDING_RESULT),
+    Part.STANDING_MEMBER: (OwnerKind.DUTY, OwnerKind.TASK),
+    Part.SKY: (OwnerKind.SKY,),
+    Part.PUBLICATIONS: (OwnerKind.OUTPUTS,),
+}
+"""The kinds of owners whose blobs concern each machine other than the scheduler."""
+
+_SCHEDULER_OWNERS = (
+    *(OwnerKind.JOB, OwnerKind.CHECKPOINT, OwnerKind.CHILD, OwnerKind.SHARD),
+    *(OwnerKind.ARRIVING_RESULT, OwnerKind.ARRIVING_COPY),
+)
+"""The kinds of owners in the scheduler that react to a failed fetch or to damage."""
+
+OWNERS_ONLY: dict[type, dict[int, tuple[OwnerKind, ...]]] = {
+    BlobStored: _OWNERS,  # Placement needs the size of an upload before any job holds it.
+    **dict.fromkeys((BlobFailed, BlobDamaged), _OWNERS | {Part.SCHEDULER: _SCHEDULER_OWNERS}),
+}
+"""For each event about a blob, the subscribers that get it only if one of their kinds holds it."""
 
 
 @cache

@@ -118,9 +118,10 @@ class StoreLimits(Invariant):
 
     def _on_evicted(self, host: Host, observer: Callable[[Cid], None], cid: Cid) -> None:
         self.reached["a released blob was evicted"] += 1
-        pins = host.node.blobs.pins.count(cid) if host.node and cid in host.node.blobs.pins else 0
-        is_pinned = pins > 0 or host.blobs.is_pinned(cid)
-        require(not is_pinned, "a store never evicts a pinned blob", host.name, cid, pins)
+        pins = host.node.blobs.pins if host.node else None
+        owners = list(pins.holds.owners.get(cid, ())) if pins and cid in pins else []
+        is_pinned = bool(owners) or host.blobs.is_pinned(cid)
+        require(not is_pinned, "a store never evicts a pinned blob", host.name, cid, owners)
         observer(cid)
 
 

@@ -10,7 +10,10 @@ from trio.to_thread import run_sync
 
 from meshd.client import Mesh
 from meshd.client.connection import Client
+from meshd.core import BlobsHeld, OwnerKind
+from meshd.daemon.api.schema.blobs import BlobOwner
 from meshd.daemon.handlers.disk import DiskApi
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from tests.daemon.conftest import DaemonGroup, until
 from tests.host.adapters.damaged_blobs import flip
@@ -69,3 +72,16 @@ async def test_a_damaged_file_is_reported_once_and_repaired_by_publishing_it_aga
     await run_sync(Mesh(a.home).publish, "camera/1", data)
     assert await run_sync(Client(a.home).blob, cid) == data
     assert a.node.blobs.pins.damaged_count == 1
+
+
+async def test_the_list_of_blobs_and_the_parts_name_the_owners(group: DaemonGroup) -> None:
+    a = await group.up("a")
+    data = os.urandom(20_480)
+    await run_sync(Client(a.home).put_blob, data)
+    await a.driver.submit(BlobsHeld(OwnerKind.MODEL, ("digits", "7"), (cid_of(data),)))
+    assert (await DiskApi(a.context).usage()).parts[0].held_by == "model digits"
+    for name in ("camera/1", "camera/2"):
+        await run_sync(Mesh(a.home).publish, name, data)
+    (blob,) = a.api.blobs.all()
+    files = BlobOwner("file", ["camera/1", "camera/2"], 2)
+    assert blob.held_by == [files, BlobOwner("model", ["digits"], 1)]

@@ -31,6 +31,7 @@ from protocols.types import SECOND, Instant, LinkId, NodeId, PacketId
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.identity import modelled_authenticator, modelled_signer, modelled_verifier
 from sim.engine.random_streams import random_stream
+from sim.invariants.leftovers import owner_counts
 from tests.daemon.conftest import until
 
 ME = NodeId("me")
@@ -172,7 +173,7 @@ async def test_a_release_that_waits_for_a_commit_yields_to_a_later_claim(is_want
         driver.post(BlobKept(cid, False))
         if is_wanted_again:
             driver.post(BlobWanted(cid, NodeId("other"), SECOND))
-            await until(lambda: driver.node.blobs.pins.counts.get(cid) and not driver._inbox)
+            await until(lambda: owner_counts(driver.node).get(cid) and not driver._inbox)
         stub.gate.set()
         await driver.submit(BootstrapAddressChanged(NodeId("friend"), "", False))
         driver._perform([ReleaseBlob(last := ports.blobs.hold(b"last in the disk's queue"))])

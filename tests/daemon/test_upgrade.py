@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from meshd.base.distribution import installed_version
+from meshd.core import OwnerKind
 from meshd.daemon.api.schema import MailRequest
+from protocols.cid import cid_of
 from tests.daemon.conftest import open_daemons
 from tests.daemon.earlier_release import BOB, BOOTSTRAP_ADDRESS, STORES, restore
 
@@ -20,7 +22,9 @@ VERSIONS = sorted(path.stem for path in STORES.glob("*.sql"))
 async def test_nothing_of_an_earlier_release_is_lost(release: str, tmp_path: Path) -> None:
     async with open_daemons(BOB, tmp_path) as fleet:
         restore(release, fleet.home("bob"))
-        bob = (await fleet.start("bob", BOB)).api
+        daemon = await fleet.start("bob", BOB)
+        assert list(daemon.node.blobs.holds.of_kind(OwnerKind.RESULT).values()) == [(cid_of(b""),)]
+        bob = daemon.api
         (unread,) = await bob.letters.receive(MailRequest(count=10))
         assert b64decode(unread.body) == b"for bob"
         (letter,) = bob.letters.pending()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.core import BlobUnwanted, Persist, ReportJob
+from meshd.core import Persist, ReportJob
 from meshd.network.blobs import fetch as fetching
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
@@ -17,6 +17,7 @@ from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.holder.shard_blobs import ShardBlobs
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import Phase
@@ -139,12 +140,9 @@ def blob_released_too_early(original):
     return release
 
 
-@mutant("a node keeps the files of shards that have ended", ShardRunner, "_drop")
+@mutant("a node keeps the files of shards that have ended", ShardBlobs, "remove")
 def blobs_never_released(original):
-    def drop(self, lease, now):
-        return [e for e in original(self, lease, now) if not isinstance(e, BlobUnwanted)]
-
-    return drop
+    return lambda self, lease: self._fetching.pop(lease, None)
 
 
 @mutant("all pieces of a blob are requested at once", BlobFetch, "next_request")

@@ -17,8 +17,8 @@ def stream_numbers_restart(original):
 
 @mutant("a sink that restarts mixes up the results of a job's shards", Sink, "restore")
 def results_mixed_on_restart(original):
-    def restore(self, rows, me):
-        effects = original(self, rows, me)
+    def restore(self, rows):
+        effects = original(self, rows)
         for job, results in self.view().items():
             for shard, row in zip(results, reversed(results.values()), strict=True):
                 self._add(job, shard, row)

@@ -15,6 +15,7 @@ from sim.drivers import discrete_event
 from sim.experiment import ScenarioRunner
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.restores import DECLARED_RESTORE, RESTORES_FIRST_SEED
+from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import (
     Backup,
     Cancel,
@@ -138,7 +139,7 @@ def test_a_job_without_guardians_keeps_its_files_and_waits_for_a_retry():
     node = world.hosts["a"].node
     assert shown(world) == ("job-1", "unknown")
     assert sum(world.shard_runs.values()) == 2
-    assert all(node.blobs.pins.counts[cid] for cid in node.scheduler.find("job-1").row.spec.cids)
+    assert all(owner_counts(node)[cid] for cid in node.scheduler.find("job-1").row.spec.cids)
     for at in ("30s", "38s"):  # The inquiry ends before the final checks, or outlasts them.
         assert shown(run(*timeline, Retry(job="job", at=at))) == ("job-1~2", "completed")
 

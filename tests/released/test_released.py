@@ -146,10 +146,22 @@ def test_a_home_keeps_all_that_its_daemon_stored(frozen: Path, tmp_path: Path):
         assert "8080" in command("expose", home=home).out
         small = (frozen.parents[1] / "three.toml").read_bytes()
         assert Client(home).blob(cid_of(small)) == small
+        check_holds(home, frozen, upload=cid_of(small))
         if frozen.parent.name not in BEFORE_V4:
             check_standing_job(mesh)
     finally:
         command("down", home=home)
+
+
+def check_holds(home: Path, frozen: Path, upload: str) -> None:
+    """Check that each blob of a released home has its owner again, except for a mere upload."""
+    expected = {path.name: ["model"] for path in (frozen / "blobs").glob("baf*")} | {upload: []}
+    if frozen.parent.name not in BEFORE_V4:
+        expected |= {cid_of(b"before"): ["file"], cid_of(b"BEFORE"): ["standing-result"]}
+    blobs = Client(home).get("/v1/blobs")
+    assert {blob["cid"]: [each["kind"] for each in blob["held_by"]] for blob in blobs} == expected
+    assert all(blob["kept"] for blob in blobs if blob["held_by"])
+    assert "model digits" in command("blob", "ls", home=home).out
 
 
 def check_standing_job(mesh: Mesh) -> None:

@@ -22,6 +22,7 @@ from meshd.scheduler.standing.origin_rows import CollectedResult, StandingJob
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.engine.modelled_shards import HostWorkers
+from sim.invariants.leftovers import owner_counts, roots_of
 from sim.world import World, WorldOptions
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER
 
@@ -120,8 +121,5 @@ def running() -> World:
 def assert_pins_match(world: World) -> None:
     for name in world.hosts:
         node = world.node(name)
-        holders = (*node.standing.jobs.values(), *node.standing_member.view())
-        wanted = Counter(cid for each in holders for cid in each.pins)
-        wanted.update(file.cid for file in node.files.view())
-        assert +Counter(node.blobs.pins.counts) == wanted
+        assert +Counter(owner_counts(node)) == roots_of(node)
         assert not node.scheduler.view().jobs and not node.scheduler.view().results

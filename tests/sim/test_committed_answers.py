@@ -13,6 +13,7 @@ from protocols.files import FIRST_COPY, AskDelivered, OutputsSettled
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import VARYING
+from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 from tests.sim.sample_worlds import cabled
@@ -51,7 +52,7 @@ def assert_listed_is_published(world: World, job: JobId, copies: int = 1) -> Non
     assert seconds == set(listed if copies > 1 else ())
     for node in nodes:
         assert not node.publications.view() and not node.publications.unsettled.delivered(job)
-        pins = sum(node.blobs.pins.counts.values())
+        pins = sum(owner_counts(node).values())
         assert pins == node.files.count + len(node.scheduler.sink.rows)
     world.check_liveness()
 

@@ -25,6 +25,7 @@ from protocols.codecs import FILE
 from protocols.files import FileChanges
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.invariants import keeping
+from sim.invariants.leftovers import owner_counts
 from sim.world import World
 from tests.sim import file_worlds
 from tests.sim.file_worlds import listed, own, publish
@@ -101,7 +102,7 @@ def test_a_retention_by_size_removes_the_oldest_files_at_any_limit(limit, monkey
     world = pair(Retention(size_bytes=size), 3 * footprint(1) if limit == "store" else 0)
     publish_all(world, "wxyz")
     assert list(own(world, "c")) == ["y", "z"]
-    assert set(world.node("c").blobs.pins.counts) == {cid_of(b"y"), cid_of(b"z")}
+    assert set(owner_counts(world.node("c"))) == {cid_of(b"y"), cid_of(b"z")}
 
 
 def test_room_is_made_ahead_but_not_for_a_file_that_can_never_fit():
@@ -152,7 +153,7 @@ def test_publishing_again_repairs_a_file_without_adding_it_twice(is_found_at_sta
     damage(world, b"x", is_found_at_start=is_found_at_start)
     publish_all(world, "x")
     world.run_for(MINUTE)
-    assert own(world, "c") == before and world.node("c").blobs.pins.counts == {cid_of(b"x"): 1}
+    assert own(world, "c") == before and owner_counts(world.node("c")) == {cid_of(b"x"): 1}
     assert sum(type(each) is FileAdded for each in effects) == 1 and not notes(effects)
 
 

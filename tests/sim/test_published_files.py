@@ -17,6 +17,7 @@ from protocols.files import CHANGES_MAX, FILE_PORT, FileChanges, PublishedFile
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.drivers.mesh_operator import MeshOperator
 from sim.invariants.invariant import Violation
+from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import Revoke
 from sim.world import World
 from tests.scheduler.jobs.guarded_jobs import full_mesh
@@ -50,11 +51,11 @@ def test_a_file_stays_pinned_across_a_restart_until_it_is_replaced_or_removed():
     world.restart("c")
     world.run_for(11 * MINUTE)
     assert own(world, "c") == before
-    assert world.node("c").blobs.pins.counts == {cid_of(b"same"): 2, cid_of(b"new"): 1}
+    assert owner_counts(world.node("c")) == {cid_of(b"same"): 2, cid_of(b"new"): 1}
     for name in ("one", "three", "unknown"):
         world.inject(world.host("c"), FileRemoved(name))
     world.run_for(SECOND)
-    assert world.node("c").blobs.pins.counts == {cid_of(b"same"): 1}
+    assert owner_counts(world.node("c")) == {cid_of(b"same"): 1}
 
 
 def test_a_node_refuses_a_bad_name_a_missing_blob_and_too_many_files(monkeypatch):
@@ -256,7 +257,7 @@ def test_only_the_node_of_the_shard_fetches_a_published_input(runner):
     world.run_for(20 * SECOND)
     assert world.job(job).row.status is JobStatus.COMPLETED
     assert having_picture == {runner, "c"}
-    assert world.node("c").blobs.pins.counts[cid_of(PICTURE)] == 1
+    assert owner_counts(world.node("c"))[cid_of(PICTURE)] == 1
 
 
 @pytest.mark.long

@@ -20,6 +20,7 @@ from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import HostWorkers, task_command
+from sim.invariants.leftovers import owner_counts
 from sim.world import World
 from tests.scheduler.placement.uplink_worlds import SECOND_STAGE
 from tests.scheduler.placement.uplink_worlds import mesh as orbit
@@ -62,7 +63,7 @@ def assert_settled(world: World) -> None:
     """Check that nothing is in doubt, and that only files and results pin blobs."""
     for node in (world.node(name) for name in "abcd" if world.host(name).node):
         assert not node.publications.view()
-        pins = sum(node.blobs.pins.counts.values())
+        pins = sum(owner_counts(node).values())
         assert pins == node.files.count + len(node.scheduler.sink.rows)
 
 

@@ -252,7 +252,7 @@ def test_every_file_that_a_disk_has_lost_is_reported_and_a_lost_result_is_made_a
     publish(world, *(f"images/{number}" for number in range(300)))
     world.run_for(2 * SECOND)
     (duty,) = world.node(SATELLITE).standing_member.view()
-    lost = set(duty.pins) - set(duty.program)
+    lost = {cid for task in duty.tasks for cid in task.cids or [task.input]}
     finished = {result.file for result in duty.results}
     assert finished
     world.kill(SATELLITE)

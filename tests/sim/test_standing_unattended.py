@@ -308,7 +308,9 @@ def test_releasing_a_damaged_result_ends_its_repair(minute: float) -> None:
     assert job(world).repairing
     world.inject(world.host(GROUND), StandingResultsReleased("filter", 2))
     world.run_for(SECOND)
-    assert not job(world).repairing and not job(world).lacking
+    assert not job(world).repairing and not any(
+        world.node(name).blobs.pins.lost for name in world.hosts
+    )
     assert not world.node(GROUND).blobs.view()
 
 

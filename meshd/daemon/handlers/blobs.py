@@ -26,6 +26,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.handlers.blob_owners import owners_of
 from meshd.daemon.holding import holding
 from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.disk_space import blob_too_large, disk_full
@@ -70,7 +71,11 @@ class BlobsApi:
 
     def all(self) -> list[BlobInfo]:
         """List the stored blobs by CID. Those not marked `kept` may be evicted to make room."""
-        return [BlobInfo(cid=cid, bytes=size, kept=kept) for cid, size, kept in self._store.view()]
+        holds = self._context.node.blobs.holds
+        return [
+            BlobInfo(cid, size, kept, owners_of(holds, cid))
+            for cid, size, kept in self._store.view()
+        ]
 
     async def prepare(self, request: PrepareBlobsRequest) -> MissingBlobs:
         """Make room for a set of blobs and return the CIDs of those that must still be uploaded.

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, get_args
 
 import trio
 
+from meshd.core import OwnerKind
 from meshd.daemon.api.schema.disk import DiskPart, DiskUsage, PartKind
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.blob_owners import kinds_of, owner_name
 from meshd.host.adapters.blob_store import PARTIAL_FOLDER
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.log_file import LOG
@@ -48,6 +50,7 @@ class _Purpose(NamedTuple):
     """The job to which the file belongs, if it is a result."""
     advice: str = ""
     """The advice that replaces the usual one for this kind, if any."""
+    held_by: str = ""
 
 
 class DiskApi:
@@ -60,10 +63,12 @@ class DiskApi:
         """Measure every file in the home, and sum the space by purpose."""
         context = self._context
         store = context.blobs
-        owners: dict[str, _Purpose] = {}
-        for purpose, cids in self._references():
-            for cid in cids:
-                owners.setdefault(cid, purpose)
+        duties = context.node.standing_member.view()
+        finished = {result.task for duty in duties for result in duty.results}
+        owners: dict[str, _Purpose] = {
+            cid: self._blob_purpose(cid, finished, is_pinned=is_pinned)
+            for cid, _, is_pinned in store.view()
+        }
         parts = await trio.to_thread.run_sync(_measure, context.home, store.folder.name, owners)
         return DiskUsage(
             home=str(context.home),
@@ -77,25 +82,29 @@ class DiskApi:
             parts=parts,
         )
 
-    def _references(self) -> Iterator[tuple[_Purpose, Iterable[Cid]]]:
-        """Yield the blobs of each purpose. A blob counts for the first purpose that has it."""
-        node = self._context.node
-        yield _Purpose("files"), (file.cid for file in node.files.view())
-        for name, job in node.standing.jobs.items():
-            cids = (cid for result in job.unreleased for cid in result.outcome.cids)
-            yield _Purpose("standing-results", name), cids
-        for duty in node.standing_member.view():
-            cids = (cid for result in duty.results for cid in result.cids)
-            yield _Purpose("uncollected-results", untagged(duty.row.order.job)), cids
-        for attempt, rows in node.scheduler.sink.by_job.items():
-            yield self._results_purpose(attempt), (cid for row in rows.values() for cid in row.cids)
-        yield _Purpose("kept"), node.blobs.pins.kept()
-        blobs = self._context.blobs.view()
-        pinned = [cid for cid, _, is_pinned in blobs if is_pinned]
-        unused = (cid for cid in pinned if node.blobs.pins.counts.get(cid) == 0)
-        yield _Purpose("programs-and-inputs", advice="freed within 10 minutes"), unused
-        yield _Purpose("programs-and-inputs"), pinned
-        yield _Purpose("cache"), (cid for cid, _, _ in blobs)
+    def _blob_purpose(self, cid: Cid, finished: set[JobId], *, is_pinned: bool) -> _Purpose:
+        """Return the purpose of a blob's first owner, given the tasks that have their results."""
+        holds = self._context.node.blobs.holds
+        keys = {kind: next(iter(holds.owners[cid][kind])) for kind in kinds_of(holds, cid)}
+        for kind, key in keys.items():
+            match kind:
+                case OwnerKind.FILE:
+                    return _Purpose("files")
+                case OwnerKind.STANDING_RESULT:
+                    return _Purpose("standing-results", key[0])
+                case OwnerKind.TASK if key[1] in finished:
+                    return _Purpose("uncollected-results", untagged(key[0]))
+                case OwnerKind.RESULT:
+                    return self._results_purpose(key[0])
+                case OwnerKind.KEPT:
+                    return _Purpose("kept")
+        if keys:
+            kind, key = next(iter(keys.items()))
+            owner = f"{kind} {owner_name(kind, key)}".strip()
+            return _Purpose("programs-and-inputs", held_by=owner)
+        if is_pinned:
+            return _Purpose("programs-and-inputs", advice="freed within 10 minutes")
+        return _Purpose("cache")
 
     def _results_purpose(self, attempt: JobId) -> _Purpose:
         """Return the purpose of an attempt's results. `meshd job rm` refuses managed jobs."""
@@ -117,9 +126,11 @@ def _measure(home: Path, blobs: str, owners: Mapping[str, _Purpose]) -> list[Dis
                 continue
             linked.add((status.st_dev, status.st_ino))
         if status.st_blocks or (names and names[-1] in owners):
-            kind, name, advice = purpose = _purpose_of(names, blobs, owners)
+            kind, name, advice, held_by = purpose = _purpose_of(names, blobs, owners)
             if purpose not in parts:
-                parts[purpose] = DiskPart(kind, name, 0, 0, advice or _ADVICE[kind].format(name))
+                parts[purpose] = DiskPart(
+                    kind, name, 0, 0, advice or _ADVICE[kind].format(name), held_by
+                )
             parts[purpose].count += not is_folder
             parts[purpose].bytes += status.st_blocks * 512
     kinds = get_args(PartKind)

@@ -68,7 +68,7 @@ crowd out the responses.
 """
 
 UNWANTED_MAX = 1_024
-"""Number of unreferenced blobs, stored or being written, at which pushed blobs are dropped."""
+"""Number of unheld blobs, stored or being written, at which pushed blobs are dropped."""
 
 STALL_NS = 10 * SECOND
 """Real time for which a computer may stall without failing a fetch on a fast mission clock."""
@@ -201,13 +201,12 @@ class Blobs:
 
     def _want(self, wanted: BlobWanted, now: Instant) -> list[Effect]:
         cid = wanted.cid
-        if wanted.repairs and cid not in self.pins.lost:
-            return []
-        counts = wanted.owner is OwnerKind.UNNAMED and not wanted.repairs
-        if not (counts or wanted.repairs or wanted.owner in self.holds.owners.get(cid, ())):
+        if wanted.owner is OwnerKind.UNNAMED and not wanted.repairs:
+            self.holds.declare(OwnerKind.UNNAMED, cid, [cid])
+        is_held = wanted.owner in self.holds.owners.get(cid, ())
+        if not (cid in self.holds.lost if wanted.repairs else is_held):
             return []
         if cid in self.pins:
-            self.pins.put(cid, counts, now)
             return [BlobStored(cid, 0)]
         pace = self._router.pace
         patience_ns = max(wanted.lifetime_ns, pace.stretch(STALL_NS) - STALL_NS)
@@ -222,14 +221,10 @@ class Blobs:
         if len(self._fetches) >= FETCHES_MAX or source is None:
             return [BlobFailed(cid, "fetches-full")]
         fetch = BlobFetch(cid, source, choice, patience_ns, wanted.priority, pace)
-        fetch.wants = int(counts)
         self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._queues.enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
-
-    def _is_wanted(self, fetch: BlobFetch) -> bool:
-        return fetch.wants > 0 or fetch.cid in self.holds
 
     def _has_room_for(self, source: NodeId) -> bool:
         return source in self._sources or len(self._sources) < SOURCES_MAX
@@ -237,13 +232,12 @@ class Blobs:
     def _want_again(
         self, fetch: BlobFetch, wanted: BlobWanted, patience_ns: Duration, now: Instant
     ) -> list[Effect]:
-        """Add a reference to an existing fetch, extend its timeout and raise its priority.
+        """Extend the timeout of a fetch that is requested again, and raise its priority.
 
         The request's sources become candidates. The fetch moves if one of them is better, or if
         its present source has not answered, because that may have died. It does not leave a source
         in contact for a fallback, which that source may be about to refer to this node.
         """
-        fetch.wants += wanted.owner is OwnerKind.UNNAMED and not wanted.repairs
         self._queues.unwanted.pop(fetch.cid, None)
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
@@ -284,28 +278,28 @@ class Blobs:
             self._queues.move(fetch, choice.named, now)
 
     def _on_holds(self, event: Event, now: Instant) -> list[Effect]:
+        """Apply a change from outside the node, and reconcile the blobs whose holds changed."""
         effects: list[Effect] = []
         match event:
             case BlobUnwanted(cid=cid):
-                if cid in self._fetches and self._fetches[cid].wants:
-                    self._fetches[cid].wants -= 1
-                else:
-                    self.pins.drop_unnamed(cid)
-                return [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+                self.holds.release(OwnerKind.UNNAMED, cid)
             case BlobsHeld(kind=kind, key=key, cids=cids):
                 self.holds.declare(kind, key, cids)
             case BlobKept(cid=cid, kept=kept):
                 effects = self.pins.keep(cid, is_kept=kept)
         for cid in self.holds.changed:
-            effects += [*self._end_unwanted(cid, now), *self.pins.settle(cid)]
+            if cid in self._fetches:
+                effects += self._end_unless_held(self._fetches[cid], now)
+            effects += self.pins.settle(cid)
             if cid in self.holds.lost and not self.pins.was_damaged(cid):
                 effects += self.repairs.on_vanished(cid)
         self.holds.changed.clear()
         return effects
 
-    def _end_unwanted(self, cid: Cid, now: Instant) -> list[Effect]:
-        fetch = self._fetches.get(cid)
-        if fetch is None or self._is_wanted(fetch):
+    def _end_unless_held(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        cid = fetch.cid
+        if cid in self.holds:
+            self._queues.unwanted.pop(cid, None)
             return []
         if fetch.received_bytes > CHUNK_BYTES_MAX and now < fetch.awaited_until:
             self._queues.unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.
@@ -329,7 +323,7 @@ class Blobs:
         """Record a blob that a local shard has produced, and complete any fetch of it."""
         fetch = self._queues.remove(cid)
         is_awaited = cid in self.holds.owners and cid not in self.pins
-        self.pins.put(cid, fetch.wants if fetch else 0, now)
+        self.pins.put(cid, now)
         self.holds.review(cid)
         if fetch is None:
             return [BlobStored(cid, 0)] if is_awaited else []
@@ -393,7 +387,7 @@ class Blobs:
         self._queues.remove(fetch.cid)
         again = fetch.restarted()
         self._queues.enqueue(again, now, is_first=True)
-        if not self._is_wanted(again):
+        if again.cid not in self.holds:
             self._queues.unwanted[again.cid] = again
 
     # --- queues -----------------------------------------------------------------------------------
@@ -434,7 +428,7 @@ class Blobs:
             case PieceWritten(offset=offset, length=length):
                 fetch.on_written(offset, length)
                 return self._request_more(fetch, now)
-            case BlobRejected(cid=cid) if not self._is_wanted(fetch):
+            case BlobRejected(cid=cid) if fetch.cid not in self.holds:
                 self._queues.remove(cid)
                 return self._answer_waiters(cid, now)
             case BlobRejected() if fetch.is_restarting and not fetch.pushed:
@@ -457,7 +451,7 @@ class Blobs:
 
     def _on_stored(self, cid: Cid, size: int, now: Instant) -> list[Effect]:
         fetch = self._queues.remove(cid)
-        self.pins.put(cid, fetch.wants if fetch else 0, now)
+        self.pins.put(cid, now)
         self.pins.set_size(cid, size)
         if fetch is not None:
             self.pins.record_fetch(cid, fetch.source, fetch.byte_hops)
@@ -694,7 +688,7 @@ class Blobs:
             if is_full or self.pins.idle + len(self._queues.pushes) >= UNWANTED_MAX:
                 return []
             choice = SourceChoice(event.source)
-            fetch = BlobFetch(cid, event.source, choice, pace.stretch(WRITE_NS), pace=pace, wants=0)
+            fetch = BlobFetch(cid, event.source, choice, pace.stretch(WRITE_NS), pace=pace)
         elif fetch.opened and not fetch.takes_push_from(event.source):
             return []  # a regular fetch of this blob is already running
         self._queues.begin_push(fetch)

@@ -104,8 +104,6 @@ class BlobFetch:
     """Whether the idle timeout has been extended since the last piece, to allow for a pass."""
     carried_until: Instant = 0
     """Time until which relays carry the latest request or its response, which is not idle time."""
-    wants: int = 1
-    """Number of local requests for the blob. Each becomes a pin when the fetch completes."""
     awaited_until: Instant = 0
     """Time until which some other node is taken to wait for the blob here."""
     size: int | None = None
@@ -203,7 +201,6 @@ class BlobFetch:
         self.choice.stop_waiting()
         again = BlobFetch(self.cid, self.source, self.choice, self.patience_ns, self.priority)
         again.pace = self.pace
-        again.wants = self.wants
         again.is_restarting = True
         return again
 

@@ -77,30 +77,6 @@ class PinSet:
         return len(self._idle_until)
 
     @property
-    def counts(self) -> Mapping[Cid, int]:
-        """A map from every fully stored blob to its pin count."""
-        return {cid: self.count(cid) for cid in self._pins}
-
-    def count(self, cid: Cid) -> int:
-        return sum(map(len, self.holds.owners.get(cid, {}).values()))
-
-    def add_unnamed(self, cid: Cid) -> None:
-        """Count a reference that has no owner."""
-        count = len(self.holds.owners.get(cid, {}).get(OwnerKind.UNNAMED, ()))
-        self.holds.declare(OwnerKind.UNNAMED, (cid, count), [cid])
-        self._idle_until.pop(cid, None)
-
-    def drop_unnamed(self, cid: Cid) -> None:
-        """Drop a reference that has no owner."""
-        count = len(self.holds.owners.get(cid, {}).get(OwnerKind.UNNAMED, ()))
-        self.holds.release(OwnerKind.UNNAMED, (cid, count - 1))
-
-    def add_lost(self, cid: Cid) -> None:
-        """Count a stored row's reference to a blob that was lost before the node started."""
-        self.add_unnamed(cid)
-        self.holds.lost.add(cid)
-
-    @property
     def sizes(self) -> Mapping[Cid, int]:
         """The size of each stored blob, if it is known."""
         return self._sizes
@@ -148,10 +124,8 @@ class PinSet:
         for cid, size in zip(started.blobs, started.blob_sizes or (), strict=False):
             self.set_size(cid, size)
 
-    def put(self, cid: Cid, wants: int, now: Instant) -> None:
+    def put(self, cid: Cid, now: Instant) -> None:
         """Record that a blob is stored. Unless it gets an owner, it is released after `IDLE_NS`."""
-        for _ in range(wants):
-            self.add_unnamed(cid)
         self._pins[cid] = None
         self.holds.lost.discard(cid)
         self._idle_until.pop(cid, None)

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from meshd.core import (
     BlobDamaged,
     BlobStored,
-    BlobWanted,
     Effect,
     Event,
     FileAdded,
@@ -173,16 +172,6 @@ class PublishedFiles:
 
     def has_blob(self, file: OutputFile) -> bool:
         return file.cid in self._blobs.pins
-
-    def pin(self, files: Iterable[OutputFile]) -> list[Effect]:
-        """Take a reference to the blob of each file, even if it is gone, without publishing it."""
-        effects: list[Effect] = []
-        for file in files:
-            if self.has_blob(file):
-                effects.append(BlobWanted(file.cid, self._me, 0))
-            else:
-                self._blobs.pins.add_lost(file.cid)
-        return effects
 
     def is_final(self, file: PublishedFile) -> bool:
         """Return whether a file is one for standing jobs: neither in doubt nor a second copy."""

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from meshd.core import (
     BlobDamaged,
+    BlobsHeld,
     BlobStored,
     BlobUnwanted,
     ClockMeasured,
@@ -184,7 +185,14 @@ class Health:
                 return self._on_notice(event, now) if event.port == HEALTH_PORT else []
             case StatementAccepted():
                 is_news = self._on_statement(event, now)
-            case BlobStored() | HoldsChanged() | BlobUnwanted() | BlobDamaged() | ReportJob():
+            case (
+                BlobStored()
+                | HoldsChanged()
+                | BlobsHeld()
+                | BlobUnwanted()
+                | BlobDamaged()
+                | ReportJob()
+            ):
                 is_news = self._check_room(now)
             case LinkReady():  # No other event shows that the fetch of a program has failed.
                 is_news = self._check_room(now)

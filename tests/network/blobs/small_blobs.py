@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from meshd.core import BlobWanted, Effect, Started
+from meshd.core import BlobsHeld, BlobWanted, Effect, OwnerKind, Started
 from meshd.network.blobs.blobs import Blobs
 from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
-from protocols.types import SECOND, NodeId
+from protocols.types import SECOND, Cid, NodeId
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -32,3 +32,8 @@ def new_blobs(*blobs: bytes) -> Blobs:
 
 def want(blobs: Blobs, source: NodeId = SOURCE, data: bytes = DATA) -> list[Effect]:
     return blobs.handle(BlobWanted(cid_of(data), source, 60 * SECOND), T0)
+
+
+def hold(blobs: Blobs, owner: object, *cids: Cid) -> list[Effect]:
+    """Declare the blobs of an owner outside the node."""
+    return blobs.handle(BlobsHeld(OwnerKind.DOWNLOAD, (str(owner),), cids), T0)

@@ -13,6 +13,7 @@ from meshd.core import (
     BlobUnwanted,
     BlobWanted,
     CloseBlob,
+    HoldsChanged,
     Note,
     ReleaseBlob,
     Started,
@@ -23,16 +24,20 @@ from meshd.network.blobs.pins import IDLE_NS, REPAIR_AGAIN_NS
 from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.types import SECOND
-from tests.network.blobs.small_blobs import CID, DATA, ME, T0, new_blobs, want
+from tests.network.blobs.small_blobs import CID, DATA, ME, T0, hold, new_blobs, want
 
 NOTE = Note("blob-damaged", {"cid": CID})
 """The report of damage to the test blob."""
 
 
+def owners(blobs: Blobs) -> dict[str, int]:
+    return {cid: sum(map(len, blobs.holds.owners[cid].values())) for cid in blobs.pins}
+
+
 def damaged(references: int) -> Blobs:
     blobs = new_blobs(DATA)
-    for _ in range(references):
-        want(blobs, ME)
+    for owner in range(references):
+        hold(blobs, owner, CID)
     assert blobs.handle(BlobDamaged(CID), T0) == [NOTE]
     assert CID not in blobs.pins
     return blobs
@@ -47,14 +52,14 @@ def test_damage_is_reported_and_counted_once() -> None:
 
 def test_references_pin_a_damaged_blob_that_is_stored_anew() -> None:
     blobs = damaged(3)
-    assert blobs.handle(BlobUnwanted(CID), T0) == []
+    assert hold(blobs, 0) == []
     blobs.handle(BlobStored(CID, len(DATA)), T0)
-    assert (blobs.pins.counts, blobs.pins.lost) == ({CID: 2}, set())
+    assert (owners(blobs), blobs.pins.lost) == ({CID: 2}, set())
 
 
 def test_the_last_reference_to_a_damaged_blob_leaves_nothing_behind() -> None:
     blobs = damaged(1)
-    assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
+    assert hold(blobs, 0) == [ReleaseBlob(CID)]
     assert blobs.pins.lost == set()
 
 
@@ -62,17 +67,17 @@ def test_the_last_reference_to_a_damaged_blob_leaves_nothing_behind() -> None:
 def test_a_new_fetch_adds_its_reference_to_those_of_the_damaged_blob(dropped: int) -> None:
     blobs = damaged(2)
     want(blobs)
-    for _ in range(dropped):
-        assert blobs.handle(BlobUnwanted(CID), T0) == []
+    for owner in range(dropped):
+        assert hold(blobs, owner) == []
     blobs.handle(BlobStored(CID, len(DATA)), T0)
-    assert blobs.pins.counts == {CID: 3 - dropped}
+    assert owners(blobs) == {CID: 3 - dropped}
 
 
 def test_a_new_fetch_ends_with_the_last_reference() -> None:
     blobs = damaged(1)
     want(blobs)
     blobs.handle(BlobUnwanted(CID), T0)
-    assert blobs.handle(BlobUnwanted(CID), T0) == [CloseBlob(CID, keep=True), ReleaseBlob(CID)]
+    assert hold(blobs, 0) == [CloseBlob(CID, keep=True), ReleaseBlob(CID)]
     assert (blobs.pins.lost, blobs.view()) == (set(), ())
 
 
@@ -89,7 +94,7 @@ def test_a_kept_blob_has_one_pin_after_its_repair() -> None:
     blobs.handle(BlobDamaged(CID), T0)
     assert blobs.pins.lost == {CID}
     blobs.handle(BlobStored(CID, len(DATA)), T0)
-    assert blobs.pins.counts == {CID: 1}
+    assert owners(blobs) == {CID: 1}
     blobs.handle(BlobDamaged(CID), T0)
     assert ReleaseBlob(CID) in blobs.handle(BlobKept(CID, kept=False), T0)
 
@@ -113,4 +118,5 @@ def test_idle_blobs_are_released_in_the_order_of_their_arrival() -> None:
     assert blobs.handle(TimerFired(), T0 + IDLE_NS) == [ReleaseBlob(CID)]
     assert blobs.next_deadline() == T0 + SECOND + IDLE_NS
     blobs.handle(BlobWanted(later, ME, SECOND), T0 + IDLE_NS)
+    blobs.handle(HoldsChanged(), T0 + IDLE_NS)
     assert blobs.next_deadline() is None

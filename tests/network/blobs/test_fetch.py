@@ -15,6 +15,7 @@ from meshd.core import (
     BlobWanted,
     CloseBlob,
     Effect,
+    HoldsChanged,
     Note,
     OpenBlob,
     PayloadArrived,
@@ -52,6 +53,7 @@ from tests.network.blobs.piece_fetches import (
     requested,
     wrote,
 )
+from tests.network.blobs.small_blobs import hold
 
 
 def want(blobs: Blobs, source: NodeId = SOURCE, lifetime_s: int = 600) -> list[Effect]:
@@ -291,8 +293,9 @@ def test_a_blob_stays_while_it_is_wanted() -> None:
     assert want(blobs) == []
     deliver(blobs, Chunk(CID, 0, 0, b""))
     blobs.handle(BlobStored(CID, 0), T0)
+    hold(blobs, "other", CID)
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
+    assert hold(blobs, "other") == [ReleaseBlob(CID)]
     assert blobs.handle(BlobUnwanted(CID), T0) == []
 
 
@@ -300,8 +303,9 @@ def test_an_unwanted_fetch_ends_and_keeps_its_pieces() -> None:
     blobs = new_blobs()
     begin(blobs)
     assert want(blobs) == []
+    hold(blobs, "other", CID)
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    assert blobs.handle(BlobUnwanted(CID), T0) == [CloseBlob(CID, keep=True)]
+    assert hold(blobs, "other") == [CloseBlob(CID, keep=True)]
     assert deliver(blobs, piece(0)) == []
     assert blobs.handle(BlobOpened(CID, None), T0) == wrote(blobs, 0) == []
 
@@ -338,10 +342,10 @@ def test_kept_blobs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert isinstance(note, Note) and note.code == "kept-full"
 
 
-def test_output_of_a_shard_is_wanted_once() -> None:
+def test_output_of_a_shard_is_released_unless_it_is_held() -> None:
     blobs = new_blobs()
     blobs.handle(ShardFinished("j/0/1", "ok", "", CID, SIZE, 1), T0)
-    assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
+    assert blobs.handle(HoldsChanged(), T0) == [ReleaseBlob(CID)]
 
 
 def test_later_source_takes_over() -> None:
@@ -393,8 +397,9 @@ def test_a_fetch_ends_when_a_shard_of_this_node_puts_out_the_blob() -> None:
     finished = ShardFinished("run", "ok", "", CID, SIZE, SECOND)
     assert blobs.handle(finished, T0) == [CloseBlob(CID, keep=False), BlobStored(CID, 0)]
     assert blobs.view() == () and deliver(blobs, piece(0)) == []
+    hold(blobs, "other", CID)
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
+    assert hold(blobs, "other") == [ReleaseBlob(CID)]
 
 
 def test_a_request_that_relays_need_not_carry_after_all_counts_from_now() -> None:

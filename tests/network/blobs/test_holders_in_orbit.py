@@ -12,6 +12,7 @@ from meshd.network.blobs.blobs import AWAITED_NS
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid
+from sim.invariants.leftovers import owner_counts
 from sim.world import World, WorldOptions
 
 MEGABYTE = 10**6
@@ -186,7 +187,7 @@ def test_a_first_fetcher_that_cancels_midway_finishes_for_those_who_wait(mode: s
     world.inject(world.host("b"), BlobUnwanted(cid))
     assert seconds_until(world, cid, *"acd") < 1
     assert copies(world, cid, *SATELLITES) == pytest.approx(1, abs=0.01)
-    assert world.node("b").blobs.pins.counts[cid] == 0
+    assert owner_counts(world.node("b"))[cid] == 0
 
 
 @pytest.mark.long

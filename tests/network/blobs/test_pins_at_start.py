@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.core import OwnerKind
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.blobs.disk_effects import perform_disk_effects, started_with
 from meshd.network.blobs.pins import IDLE_NS, PinSet
@@ -16,9 +17,9 @@ def test_a_released_blob_is_protected_again_or_forgotten(tmp_path):
     store = BlobStore(tmp_path, 1 << 20)
     pins = PinSet()
     pins.restore(started_with((), store, ()), HOUR)
-    pins.put(needed, 1, HOUR)  # A restored row refers to it.
+    pins.holds.declare(OwnerKind.FILE, "f", [needed])  # A restored row refers to it.
     assert pins.next_deadline() == HOUR
     perform_disk_effects(pins.wake(HOUR), store)
-    assert dict(pins.counts) == {needed: 1, uploaded: 0}
+    assert set(pins) == {needed, uploaded}
     assert [store.is_pinned(each) for each in (needed, cached, uploaded)] == [True, False, True]
     assert pins.next_deadline() == HOUR + IDLE_NS

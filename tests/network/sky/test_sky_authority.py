@@ -28,6 +28,7 @@ from protocols.errors import MeshError
 from protocols.sky import VERSION_BYTES_MAX, ListedVersion, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.identity import modelled_signer
+from sim.invariants.leftovers import owner_counts
 from sim.world import World, WorldOptions
 from tests.network.sky.sky_worlds import numbers, publish, revoke, signed, stored
 from tests.orbits.sky.sample_versions import OSLO, orbit
@@ -93,7 +94,7 @@ def test_a_revoked_authors_versions_go_on_every_node_and_stay_away() -> None:
     world.run_for(MINUTE)
     for name in "bcd":
         assert numbers(world, name) == []
-        assert world.node(name).blobs.pins.counts == {}
+        assert owner_counts(world.node(name)) == {}
         assert not [s for s in world.node(name).gossip.view() if type(s.body) is SkyManifest]
 
 
@@ -153,7 +154,7 @@ def test_a_blob_that_is_larger_than_its_listing_is_not_kept() -> None:
     world = closed("ab")
     publish(world, "a", structs.replace(stored(world, "a", 1, 50_000), size=10))
     world.run_for(5 * SECOND)
-    assert (numbers(world, "b"), world.node("b").blobs.pins.counts) == ([], {})
+    assert (numbers(world, "b"), owner_counts(world.node("b"))) == ([], {})
     assert world.recorder.notes["sky-versions-dropped"] == 1
 
 

@@ -13,6 +13,7 @@ from protocols.features import NODE_FEATURES, V5
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.disk_loss import DiskLoss
+from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import Backup, RestoreBackup
 from sim.world import World
 from tests.network.sky.sky_worlds import count_blob_bytes, numbers, publish, stored
@@ -117,7 +118,7 @@ def test_the_earlier_manifest_stays_in_use_over_a_restart_until_the_new_one_is_w
     assert world.node("n1").blobs.progress(second.cid).resumed > 0
     world.run_for(2 * MINUTE)
     assert numbers(world, "n1") == [2]
-    assert world.node("n1").blobs.pins.counts == {second.cid: 1}
+    assert owner_counts(world.node("n1")) == {second.cid: 1}
 
 
 @pytest.mark.long
@@ -262,7 +263,7 @@ def test_a_node_that_has_missed_a_withdrawal_is_behind() -> None:
     world.heal()
     world.run_for(MINUTE)
     assert (numbers(world, "b"), lagging(world, "a")) == ([], {})
-    assert world.node("b").blobs.pins.counts == {}
+    assert owner_counts(world.node("b")) == {}
 
 
 @pytest.mark.parametrize("restarts", [0, 2], ids=["lower number", "higher number"])

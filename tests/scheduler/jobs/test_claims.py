@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import (
-    BlobUnwanted,
     BlobWanted,
     PayloadLost,
     PayloadOffered,
@@ -99,9 +98,9 @@ def test_a_run_continues_for_the_next_leader(shard_runner: ShardRunner) -> None:
     )
     ((to, message),) = messages(shard_runner.on_finished(run_finished("j/0/1"), T0))
     assert to == SUCCESSOR and isinstance(message, Finished) and message.epoch == FIRST
-    assert BlobUnwanted(OUT) in shard_runner.on_release(
-        SUCCESSOR, Release(J, 0, FIRST, "delivered"), T0
-    )
+    assert OUT in shard_runner.holds
+    shard_runner.on_release(SUCCESSOR, Release(J, 0, FIRST, "delivered"), T0)
+    assert not shard_runner.holds.owners
 
 
 def test_an_undelivered_result_is_reported_to_the_next_leader(shard_runner: ShardRunner) -> None:
@@ -148,7 +147,8 @@ def test_a_shard_whose_leader_is_gone_gets_its_files_from_a_guardian() -> None:
     runner = make_runner()
     wanted = runner.on_offer(LEADER, replicated_offer(blobs=True), T0)[0]
     assert isinstance(wanted, BlobWanted) and SUCCESSOR in wanted.fallbacks
-    assert BlobUnwanted(MODEL) not in runner.on_verdict(LEADER, "gone", T0)
+    runner.on_verdict(LEADER, "gone", T0)
+    assert MODEL in runner.holds
     runner.on_blob_stored(MODEL, T0)
     assert runs(runner.on_blob_stored(INPUT, T0)) == ["j/0/1"]
 
@@ -157,7 +157,8 @@ def test_a_shard_whose_files_went_with_its_leader_is_dropped_without_a_failure()
     runner = make_runner()
     runner.on_offer(LEADER, replicated_offer(blobs=True), T0)
     runner.on_verdict(LEADER, "gone", T0)
-    assert runner.on_blob_failed(INPUT, "fetch-timeout", T0) == [BlobUnwanted(MODEL)]
+    assert runner.on_blob_failed(INPUT, "fetch-timeout", T0) == []
+    assert not runner.holds.owners
     assert runner.view() == ()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from meshd.core import BlobWanted, Effect
+from meshd.core import BlobWanted, Effect, OwnerKind
 from meshd.scheduler.jobs.gangs import PARTS_MAX, gangs_of
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.slots import KEPT_MAX_NS, KEPT_RUNS
@@ -195,11 +195,15 @@ def pipeline_offer(shard: int, waits_s: float, **changes: bool) -> Offer:
 def test_holder_fetches_its_files_ahead_and_runs_when_its_inputs_arrive() -> None:
     runner = make_runner()
     ahead = other_effects(runner.on_offer(LEADER, pipeline_offer(0, 5.0, blobs=True), T0))
-    assert ahead == [BlobWanted(cid, LEADER, 60 * SECOND) for cid in (MODEL, INPUT)]
+    assert ahead == [
+        BlobWanted(cid, LEADER, 60 * SECOND, owner=OwnerKind.SHARD) for cid in (MODEL, INPUT)
+    ]
     assert runner.on_blob_stored(MODEL, T0) == runner.on_blob_stored(INPUT, T0) == []
     feed = InputsReady(J, 0, 1, (Input(OUT, ME),))
     assert runner.on_inputs(NodeId("another"), feed, T0) == []
-    assert runner.on_inputs(LEADER, feed, T0) == [BlobWanted(OUT, ME, 60 * SECOND)]
+    assert runner.on_inputs(LEADER, feed, T0) == [
+        BlobWanted(OUT, ME, 60 * SECOND, owner=OwnerKind.SHARD)
+    ]
     assert runner.on_inputs(LEADER, feed, T0) == []  # a repeated message
     assert runs(runner.on_blob_stored(OUT, T0)) == ["j/0/1"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import BlobUnwanted, BlobWanted, Effect, Persist
+from meshd.core import Effect, Persist
 from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import Finished, ResultReady, ResultStored, ResultUnavailable
@@ -73,8 +73,10 @@ def test_a_result_is_acknowledged_with_its_files_and_keeps_them(order: tuple[Cid
     assert messages(effects) == [(C, ResultStored(J, 0, 1, OUT, 10))]
     rows = tuple((row.key, row.value) for row in effects if isinstance(row, Persist))
     restarted = Sink(D, lambda _: 0)
-    assert restarted.restore(rows, D) == [BlobWanted(cid, D, 60 * SECOND) for cid in (OUT, FILES)]
-    assert restarted.forget(J)[1:] == [BlobUnwanted(OUT), BlobUnwanted(FILES)]
+    restarted.restore(rows)
+    assert list(restarted.holds.owners) == [OUT, FILES]
+    restarted.forget(J)
+    assert not restarted.holds.owners
 
 
 def test_a_result_whose_files_cannot_be_fetched_is_unavailable() -> None:
@@ -82,6 +84,6 @@ def test_a_result_whose_files_cannot_be_fetched_is_unavailable() -> None:
     sink.on_ready(C, READY, T0)
     sink.on_blob_stored(OUT, T0)
     effects = sink.on_blob_failed(FILES, "store-full", T0)
-    assert BlobUnwanted(OUT) in effects
+    assert not sink.holds.owners
     assert messages(effects) == [(C, ResultUnavailable(J, 0, 1, "store-full"))]
     assert not sink.rows and not sink.expected

@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import (
-    BlobUnwanted,
     BlobWanted,
     Effect,
+    OwnerKind,
     RunShard,
     ShardCheckpointed,
     ShardFinished,
@@ -262,8 +262,10 @@ def test_a_blob_is_wanted_from_its_named_holders_and_the_jobs_own_from_guardians
         guardians=(LEADER, OTHER, ME),
     )
     assert runner_with().on_offer(LEADER, offered, T0)[:2] == [
-        BlobWanted(MODEL, LEADER, 60 * SECOND, others=(OLD,), fallbacks=(OTHER,)),
-        BlobWanted(INPUT, OLD, 60 * SECOND),
+        BlobWanted(
+            MODEL, LEADER, 60 * SECOND, others=(OLD,), fallbacks=(OTHER,), owner=OwnerKind.SHARD
+        ),
+        BlobWanted(INPUT, OLD, 60 * SECOND, owner=OwnerKind.SHARD),
     ]
 
 
@@ -272,7 +274,9 @@ def fed_runner() -> ShardRunner:
     runner = runner_with()
     runner.on_offer(LEADER, replace(offer(), inputs=(Input(INPUT, LEADER),), waits_ns=0), T0)
     ready = InputsReady(J, 0, 1, (Input(MODEL, OTHER),), passed=(PassedFiles(0, 7, OUT),))
-    assert BlobWanted(OUT, OTHER, 60 * SECOND) in runner.on_inputs(LEADER, ready, T0)
+    assert BlobWanted(OUT, OTHER, 60 * SECOND, owner=OwnerKind.SHARD) in runner.on_inputs(
+        LEADER, ready, T0
+    )
     assert runner.on_blob_stored(INPUT, T0) == runner.on_blob_stored(MODEL, T0) == []
     return runner
 
@@ -281,7 +285,9 @@ def test_passed_files_come_from_the_node_of_their_input_and_are_released() -> No
     runner = fed_runner()
     (order,) = runner.on_blob_stored(OUT, T0)
     assert isinstance(order, RunShard) and order.passed_files == (("shard-0007", OUT),)
-    assert BlobUnwanted(OUT) in runner.on_release(LEADER, Release(J, 0, 1, "moved"), T0)
+    assert OUT in runner.holds
+    runner.on_release(LEADER, Release(J, 0, 1, "moved"), T0)
+    assert not runner.holds.owners
 
 
 def test_a_shard_fails_without_its_passed_files() -> None:

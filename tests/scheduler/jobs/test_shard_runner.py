@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import (
-    BlobUnwanted,
     BlobWanted,
     Effect,
+    OwnerKind,
     Publish,
     RunShard,
     ShardFinished,
@@ -49,7 +49,9 @@ def test_a_shard_is_accepted_fetched_run_and_reported() -> None:
     runner = make_runner()
     accepted = runner.on_offer(LEADER, offer(blobs=True), T0)
     assert messages(accepted) == [(LEADER, Accept(J, 0, 1))]
-    wanted: list[Effect] = [BlobWanted(cid, LEADER, 60 * SECOND) for cid in (MODEL, INPUT)]
+    wanted: list[Effect] = [
+        BlobWanted(cid, LEADER, 60 * SECOND, owner=OwnerKind.SHARD) for cid in (MODEL, INPUT)
+    ]
     assert other_effects(accepted) == wanted
     assert runner.on_blob_stored(MODEL, T0) == []
     assert runner.on_blob_stored(INPUT, T0) == [
@@ -68,7 +70,7 @@ def test_a_shard_is_accepted_fetched_run_and_reported() -> None:
     finished = runner.on_finished(run_finished("j/0/1"), T0)
     assert messages(finished) == [(LEADER, Finished(J, 0, 1, "ok", "", OUT, 3, SECOND))]
     released = runner.on_release(LEADER, Release(J, 0, 1, "delivered"), T0)
-    assert released == [BlobUnwanted(cid) for cid in (MODEL, INPUT, OUT)]
+    assert released == [] and not runner.holds.owners
     assert runner.view() == ()
 
 
@@ -155,7 +157,9 @@ def test_result_is_reported_again_until_released_then_forgotten() -> None:
     renewal = (LEADER, Renew((Leased(J, 0, 1),)))
     reports = [messages(runner.wake(T0 + 2 * turn * SECOND)) for turn in range(1, 9)]
     assert reports == [[renewal], [report], [renewal], [report], *[[renewal]] * 3, [report]]
-    assert BlobUnwanted(OUT) in runner.wake(T0 + 600 * SECOND)
+    assert OUT in runner.holds
+    runner.wake(T0 + 600 * SECOND)
+    assert not runner.holds.owners
     assert runner.view() == ()
 
 
@@ -180,7 +184,7 @@ def test_released_shard_is_stopped() -> None:
     stopped = runner.on_release(LEADER, Release(J, 0, 1, "moved"), T0)
     assert stopped == [StopShard("j/0/1")]
     ended = runner.on_finished(run_finished("j/0/1"), T0)
-    assert ended[0] == BlobUnwanted(OUT) and len(ended) == 2 and runs(ended) == ["j/1/1"]
+    assert OUT not in runner.holds and len(ended) == 1 and runs(ended) == ["j/1/1"]
 
 
 def test_a_command_keeps_its_slot_during_its_grace_period() -> None:
@@ -211,7 +215,7 @@ def test_a_shard_without_its_blob_fails_and_releases_only_the_blobs_it_has() -> 
         (LEADER, Finished(J, 0, 1, "fetch-timeout", f"blob {INPUT}", None, 0, 0))
     ]
     released = runner.on_release(LEADER, Release(J, 0, 1, "fetch-timeout"), T0)
-    assert released == [BlobUnwanted(MODEL)]  # INPUT is no longer wanted since its fetch failed
+    assert released == [] and not runner.holds.owners
 
 
 def test_a_beacon_is_published_on_change_and_every_ten_seconds() -> None:

@@ -6,7 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 import protocols
-from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, PayloadOffered, Persist, ReportJob
+from meshd.core import (
+    BlobWanted,
+    Effect,
+    Note,
+    OwnerKind,
+    PayloadOffered,
+    Persist,
+    ReportJob,
+)
 from meshd.scheduler.jobs.sink import sink as limits
 from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
@@ -54,7 +62,9 @@ def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
 
 def test_a_result_is_fetched_stored_and_acknowledged() -> None:
     sink = make_sink()
-    assert sink.on_ready(LEADER, ready(), T0) == [BlobWanted(OUT, B, 60 * SECOND)]
+    assert sink.on_ready(LEADER, ready(), T0) == [
+        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)
+    ]
     persist, report, message = sink.on_blob_stored(OUT, T0)
     assert isinstance(persist, Persist) and persist.key == "result/j/0"
     assert report == ReportJob(J, "stored", 0, B)
@@ -72,7 +82,8 @@ def test_a_later_epoch_replaces_the_fetch_from_the_old_holder() -> None:
     sink = make_sink()
     sink.on_ready(LEADER, ready(), T0)
     effects = sink.on_ready(LEADER, ready(OTHER, 2, C), T0)
-    assert effects == [BlobWanted(OTHER, C, 60 * SECOND), BlobUnwanted(OUT)]
+    assert effects == [BlobWanted(OTHER, C, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)]
+    assert OUT not in sink.holds
     assert sink.on_blob_stored(OUT, T0) == []
     assert messages(sink.on_blob_stored(OTHER, T0)) == [(LEADER, ResultStored(J, 0, 2, OTHER))]
 
@@ -105,7 +116,9 @@ def test_a_result_that_cannot_be_fetched_is_reported() -> None:
     note, message = sink.on_blob_failed(OUT, "fetch-timeout", T0)
     assert note == Note("result-unfetched", {"job": J, "code": "fetch-timeout"})
     assert messages([message]) == [(LEADER, ResultUnavailable(J, 0, 1, "fetch-timeout"))]
-    assert sink.on_ready(LEADER, ready(), T0) == [BlobWanted(OUT, B, 60 * SECOND)]
+    assert sink.on_ready(LEADER, ready(), T0) == [
+        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)
+    ]
 
 
 def test_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,14 +136,14 @@ def test_a_full_sink_evicts_its_oldest_ended_job_even_after_a_restart(monkeypatc
     # The state of a service, a job that lacks a result, one that runs here, and five whole jobs.
     for at, job in enumerate(("s.1", "part", "running", "z", "y", "x", "w", "v")):
         sink = Sink(ME, lambda cid: 0, has_ended={"running": False}.get)
-        sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)), ME)
+        sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)))
         result = ResultReady(JobId(job), 0, 1, 0, job, 1 + (job == "part"), OUT, B)
         effects = sink.on_ready(LEADER, result, T0 + at) + sink.on_blob_stored(OUT, T0 + at)
         disk |= {each.key: each.value for each in effects if isinstance(each, Persist)}
         assert messages(effects) == [(LEADER, ResultStored(JobId(job), 0, 1, OUT, 0))]
     assert sorted(sink.by_job) == ["part", "running", "s.1", "v", "w", "x"]
     assert Note("results-evicted", {"jobs": 1, "results": 1}) in effects
-    assert BlobUnwanted(OUT) in effects
+    assert set(sink.holds.keys(OwnerKind.RESULT, OUT)) == set(sink.rows)
 
 
 def test_results_survive_a_restart() -> None:
@@ -139,8 +152,8 @@ def test_results_survive_a_restart() -> None:
     persist = sink.on_blob_stored(OUT, T0)[0]
     assert isinstance(persist, Persist) and persist.value is not None
     restarted = make_sink()
-    effects = restarted.restore(((persist.key, persist.value),), ME)
-    assert effects == [BlobWanted(OUT, ME, 60 * SECOND)]
+    restarted.restore(((persist.key, persist.value),))
+    assert OUT in restarted.holds
     assert restarted.view() == sink.view()
 
 
@@ -150,6 +163,6 @@ def test_a_result_is_fetched_with_its_announced_priority(
 ) -> None:
     sink = make_sink()
     effects = sink.on_ready(LEADER, replace(ready(), priority=announced), T0)
-    assert effects == [BlobWanted(OUT, B, 60 * SECOND, fetched)]
+    assert effects == [BlobWanted(OUT, B, 60 * SECOND, fetched, owner=OwnerKind.ARRIVING_RESULT)]
     sink.on_blob_stored(OUT, T0)
     assert bool(sink.rows[J, 0].urgent) == (fetched == 10)

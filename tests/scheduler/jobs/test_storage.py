@@ -7,7 +7,15 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from meshd.core import JobCancelled, JobForgotten, JobRetried, JobSubmitted
+from meshd.core import (
+    FilePublished,
+    JobCancelled,
+    JobForgotten,
+    JobRetried,
+    JobSubmitted,
+    ServiceEnded,
+    ServiceWanted,
+)
 from meshd.core.storage import Retention
 from meshd.scheduler.jobs import removals
 from meshd.scheduler.jobs.removal_log import REMOVER_ROW
@@ -19,6 +27,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Cid, JobId
+from sim.invariants.leftovers import owner_counts
 from sim.world import World
 from tests.scheduler.jobs.ring_worlds import ring, status
 
@@ -177,7 +186,7 @@ def test_a_damaged_result_is_fetched_again_from_the_node_that_made_it() -> None:
     world.run_for(10 * SECOND)
     damage(world, "a", output, is_found=True)
     world.run_for(10 * SECOND)
-    assert world.node("a").blobs.pins.counts[output] == 1
+    assert owner_counts(world.node("a"))[output] == 1 and output in world.node("a").blobs.pins
 
 
 def reboot_without(world: World, cid: Cid) -> None:
@@ -187,6 +196,20 @@ def reboot_without(world: World, cid: Cid) -> None:
     world.restart("a")
 
 
+def test_a_service_whose_program_was_lost_does_not_release_a_file_of_the_same_content() -> None:
+    world = ring("ab")
+    host = world.host("a")
+    spec = JobSpec("count", "onnx", (ShardSpec(),), host.id, model=world.store("a", INPUT))
+    world.inject(host, ServiceWanted("count", msgspec.msgpack.encode(spec), HOUR))
+    world.run_for(SECOND)
+    reboot_without(world, CID)
+    world.run_for(SECOND)
+    world.inject(host, FilePublished("program", world.store("a", INPUT), len(INPUT)))
+    world.inject(host, ServiceEnded("count"))
+    world.run_for(10 * SECOND)
+    assert host.blobs.is_pinned(CID) and owner_counts(world.node("a"))[CID] == 1
+
+
 def test_a_result_that_is_gone_at_the_start_is_fetched_from_the_node_that_made_it() -> None:
     world = ring("ab")
     world.host("b").blobs.keeps_released = True
@@ -194,7 +217,7 @@ def test_a_result_that_is_gone_at_the_start_is_fetched_from_the_node_that_made_i
     world.run_for(10 * SECOND)
     reboot_without(world, output)
     world.run_for(20 * SECOND)
-    assert world.node("a").blobs.pins.counts.get(output) == 1
+    assert owner_counts(world.node("a")).get(output) == 1 and output in world.node("a").blobs.pins
 
 
 @pytest.mark.long
@@ -228,7 +251,7 @@ def test_a_retry_makes_a_damaged_result_of_a_completed_job_again(restarts: bool)
     world.inject(world.host("a"), JobRetried(job))
     world.run_for(MINUTE)
     assert (view(world, job).job, view(world, job).row.status) == (f"{job}~2", "completed")
-    assert (sink.damaged_shards(job), world.node("a").blobs.pins.counts) == ([], {output: 1})
+    assert (sink.damaged_shards(job), owner_counts(world.node("a"))) == ([], {output: 1})
 
 
 # --- full stores ----------------------------------------------------------------------------------
@@ -278,7 +301,7 @@ def test_a_removal_frees_the_guardians_and_the_sink() -> None:
     world.inject(world.host("a"), JobForgotten(job, everywhere=True))
     world.run_for(5 * SECOND)
     assert traces_of(world, job) == []
-    assert not any(world.node(name).blobs.pins.counts for name in world.hosts)
+    assert not any(owner_counts(world.node(name)) for name in world.hosts)
 
 
 def test_a_removal_reaches_a_sink_that_returns_after_its_sender_has_restarted() -> None:

@@ -10,6 +10,17 @@ from meshd.daemon.api.schema.base import Request
 from protocols.bounds import Count
 
 
+class BlobOwner(msgspec.Struct):
+    """The owners of one kind for which a daemon holds a blob."""
+
+    kind: str
+    """The kind of owner, such as "file", "result", "job", "service", "model" or "kept"."""
+    names: list[str]
+    """The distinct names of the first 16 owners. Some kinds of owners have no names."""
+    count: int
+    """Number of owners. Each result and each shard of a job counts as one."""
+
+
 class BlobInfo(msgspec.Struct):
     """A complete blob (a content-addressed file) in the daemon's store."""
 
@@ -19,6 +30,8 @@ class BlobInfo(msgspec.Struct):
     """Size of the blob in bytes."""
     kept: bool
     """Whether the blob is pinned. An unpinned blob may be evicted when space is needed."""
+    held_by: list[BlobOwner] = []
+    """The blob's owners. A new upload has none, and stays pinned for 10 minutes."""
 
 
 class StoredBlob(msgspec.Struct):

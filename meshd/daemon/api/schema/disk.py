@@ -37,6 +37,8 @@ class DiskPart(msgspec.Struct):
     """Disk space in bytes, counted in blocks as `du` does."""
     advice: str
     """The command or setting that frees the space; empty if there is none."""
+    held_by: str = ""
+    """For programs and inputs, the kind and name of their first owner, as in "service count"."""
 
 
 class DiskUsage(msgspec.Struct):
