@@ -663,6 +663,9 @@ class Scheduler:
                 if ends_at < now - WRONG_DATE_NS:
                     ends_at = now + WRONG_DATE_NS
                 return message if ends_at == message.ends_at else replace(message, ends_at=ends_at)
+            case Offer() if (job := self._coordinated(message.job)) is not None:
+                # The clock may have jumped while this node's own offer waited for a commit.
+                return replace(message, ends_at=job.deadline)
             case Decline() if clocks.ahead_ns(source):
                 return replace(message, until=clocks.local_time(source, message.until))
         return message

@@ -28,7 +28,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Cid, JobId
 from sim.invariants.leftovers import owner_counts
-from sim.world import World
+from sim.world import World, WorldOptions
 from tests.scheduler.jobs.ring_worlds import ring, status
 
 INPUT = bytes(range(256)) * (PUSHED_BYTES_MAX // 128)
@@ -535,3 +535,15 @@ def test_a_wrong_clock_neither_fails_a_job_nor_deletes_a_result(
     assert (with_results(world), status(world, stuck)) == ([done, job], "running")
     world.run_for(HOUR)
     assert (with_results(world), status(world, stuck)) == ([], "failed")
+
+
+def test_an_own_offer_that_a_step_of_the_clock_overtakes_still_runs() -> None:
+    world = World(1, start=1_000 * SECOND, physics=WorldOptions(commit_ns=SECOND // 10))
+    world.add("a")
+    world.start()
+    world.run_for(10 * SECOND)
+    job = submit(world, "a")
+    assert view(world, job).rows[0].phase is Phase.OFFERED
+    world.set_clock(world.host("a"), 40 * 24 * HOUR)
+    world.run_for(7 * SECOND)
+    assert (status(world, job), view(world, job).rows[0].epoch) == ("completed", 1)
