@@ -135,16 +135,8 @@ _Subscribers: TypeAlias = dict[type, tuple[Part, ...]]
 
 _HEALTH_EVENTS = (
     *(Started, StoreChanged, ProblemsFound, ProblemOccurred, ProblemNoted),
-    *(
-        BlobStored,
-        HoldsChanged,
-        BlobUnwanted,
-        BlobDamaged,
-        ReportJob,
-        LinkReady,
-        LinkLost,
-        ClockMeasured,
-    ),
+    *(BlobStored, BlobDamaged, HoldsChanged, BlobsHeld, BlobUnwanted),
+    *(ReportJob, LinkReady, LinkLost, ClockMeasured),
     *(StatementAccepted, PayloadArrived, TrustRevoked, NodeForgotten),
 )
 """The events that `Health` receives, after all machines whose state it reads."""

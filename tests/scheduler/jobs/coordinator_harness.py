@@ -15,6 +15,7 @@ from meshd.core import (
     ReportJob,
     StatementAccepted,
 )
+from meshd.network.blobs.holds import Holds
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
@@ -98,7 +99,7 @@ class LoneReplicator(JobReplicator):
 def lone_coordinator(router: Router, loads: LoadTable, rng: Random) -> JobCoordinator:
     """Return a coordinator whose jobs are not replicated."""
     me = router.directory.me
-    replicator = LoneReplicator(me, router, loads, lambda job: None, Random(0))
+    replicator = LoneReplicator(me, router, loads, lambda job: None, Random(0), Holds())
     return JobCoordinator(me, router, loads, rng, replicator)
 
 

@@ -224,11 +224,6 @@ class ActiveJob:
         return self.row.spec.cids
 
     @property
-    def pinned_blobs(self) -> list[Cid]:
-        """The blobs that this node keeps until the job ends: its files and its checkpoints."""
-        return [*self.blobs, *(row.saved for row in self.shards if row.saved is not None)]
-
-    @property
     def holders(self) -> tuple[NodeId, ...]:
         """The node that holds or has delivered each assigned row, with one entry per row."""
         return tuple(row.holder for row in self.shards if row.holder is not None)
