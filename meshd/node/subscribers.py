@@ -160,7 +160,7 @@ OWNERS_ONLY: dict[type, dict[int, tuple[OwnerKind, ...]]] = {
     BlobStored: _OWNERS,  # Placement needs the size of an upload before any job holds it.
     **dict.fromkeys((BlobFailed, BlobDamaged), _OWNERS | {Part.SCHEDULER: _SCHEDULER_OWNERS}),
 }
-"""For each event about a blob, the subscribers that get it only if one of their kinds holds it."""
+"""The subscribers that get an event about a blob only if an owner of their kinds holds the blob."""
 
 
 @cache

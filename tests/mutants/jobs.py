@@ -17,7 +17,7 @@ from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.coordinator.store import JobStore
-from meshd.scheduler.jobs.holder.shard_blobs import ShardBlobs
+from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import Phase
@@ -140,7 +140,7 @@ def blob_released_too_early(original):
     return release
 
 
-@mutant("a node keeps the files of shards that have ended", ShardBlobs, "remove")
+@mutant("a node keeps the files of shards that have ended", ShardHolds, "remove")
 def blobs_never_released(original):
     return lambda self, lease: self._fetching.pop(lease, None)
 

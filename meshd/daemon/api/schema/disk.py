@@ -38,7 +38,7 @@ class DiskPart(msgspec.Struct):
     advice: str
     """The command or setting that frees the space; empty if there is none."""
     held_by: str = ""
-    """For programs and inputs, the kind and name of their first owner, as in "service count"."""
+    """The first owner of programs and inputs, as in "service count"; empty for the other kinds."""
 
 
 class DiskUsage(msgspec.Struct):

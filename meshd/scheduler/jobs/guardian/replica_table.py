@@ -8,9 +8,11 @@ from collections.abc import Iterator
 from hashlib import blake2b
 
 from meshd.base.timers import Timers
+from meshd.core import OwnerKind
+from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.identity import IdentityIndex
-from protocols.types import Instant, JobId, NodeId
+from protocols.types import Cid, Instant, JobId, NodeId
 
 ELECTIONS_MAX = 128
 """Maximum number of elections that a node runs at a time. Further ones wait for their turn."""
@@ -19,7 +21,8 @@ ELECTIONS_MAX = 128
 class ReplicaTable:
     """Holds the replicas of one node and their timers."""
 
-    def __init__(self, me: NodeId) -> None:
+    def __init__(self, me: NodeId, holds: Holds) -> None:
+        self._holds = holds
         self._me = me
         self.replicas: dict[JobId, ReplicatedJob] = {}
         self.live: dict[JobId, ReplicatedJob] = {}
@@ -66,6 +69,16 @@ class ReplicaTable:
         self._queued_elections.set(name, None)
         self._electing.discard(name)
         self.led_groups.subtract(self._followers.pop(name, ()))
+
+    def end_fetch(self, cid: Cid, *, is_stored: bool) -> Iterator[tuple[JobId, ReplicatedJob]]:
+        """End the replicas' waits for a blob, and yield those for which it is a file of the job."""
+        for name, shard in self._holds.keys(OwnerKind.ARRIVING_COPY, cid):
+            replica = self.replicas[name]
+            if shard is not None:
+                replica.end_checkpoint_fetch(shard, is_stored=is_stored)
+            elif cid in replica.fetching:
+                del replica.fetching[cid]
+                yield name, replica
 
     # --- timers ---------------------------------------------------------------------------------
 

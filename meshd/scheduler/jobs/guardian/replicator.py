@@ -20,7 +20,7 @@ import msgspec
 
 import protocols
 from meshd.base.timers import Timers
-from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist, ReportJob
+from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.network.blobs.holds import Holds
 from meshd.routing.blob_traffic import total_traffic
@@ -213,7 +213,7 @@ class JobReplicator:
         self._messenger = Messenger(
             me, PacketLabel.REPLICATION, GUARD_PORT, protocols.GUARD, lifetime_ns
         )
-        self._table = ReplicaTable(me)
+        self._table = ReplicaTable(me, holds)
         self.replicas = self._table.replicas
         self.live = self._table.live
         self.identities = self._table.identities
@@ -512,31 +512,21 @@ class JobReplicator:
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for name, shard in self._holds.keys(OwnerKind.ARRIVING_COPY, cid):
-            replica = self.replicas[name]
-            if shard is not None:
-                replica.end_checkpoint_fetch(shard, is_stored=True)
-            elif cid in replica.fetching:
-                del replica.fetching[cid]
-                if not replica.leads and self._router.geometry.names:
-                    traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
-                    replica.traffic[self._me] = total_traffic(traffic)
-                effects += replica.fetch(self._me)
-                effects += self._after(name, replica, RaftOutput(), now)
+        for name, replica in self._table.end_fetch(cid, is_stored=True):
+            if not replica.leads and self._router.geometry.names:
+                traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
+                replica.traffic[self._me] = total_traffic(traffic)
+            effects += replica.fetch(self._me)
+            effects += self._after(name, replica, RaftOutput(), now)
         return effects
 
     def on_blob_failed(self, cid: Cid, now: Instant) -> None:
         """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
-        for name, shard in self._holds.keys(OwnerKind.ARRIVING_COPY, cid):
-            replica = self.replicas[name]
-            if shard is not None:
-                replica.end_checkpoint_fetch(shard, is_stored=False)
-            elif cid in replica.fetching:
-                del replica.fetching[cid]
-                replica.missing[cid] = None
-                gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
-                replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
-                self._table.refresh(name, now)
+        for name, replica in self._table.end_fetch(cid, is_stored=False):
+            replica.missing[cid] = None
+            gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
+            replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
+            self._table.refresh(name, now)
 
     def wake(self, now: Instant) -> list[Effect]:
         effects = [self._send(node, beat, now) for node, beat in self._leading.wake(now)]

@@ -43,7 +43,7 @@ from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_r
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
-from meshd.scheduler.jobs.holder.shard_blobs import ShardBlobs
+from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.placement.gaps import Gaps
@@ -134,7 +134,7 @@ class ShardRunner:
         self._features = features
         self._outages = outages or Outages(me)
         self.holds = holds or Holds()
-        self._blobs = ShardBlobs(self.holds, receipts)
+        self._blobs = ShardHolds(self.holds, receipts)
         self._me = me
         self.policy = policy
         self.supply = supply or Mains()

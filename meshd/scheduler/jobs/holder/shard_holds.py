@@ -9,7 +9,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from protocols.types import Cid
 
 
-class ShardBlobs:
+class ShardHolds:
     """Holds each shard's blobs under its lease, and keeps it from the queue until all have come."""
 
     def __init__(self, holds: Holds, receipts: ReceiptSigner | None) -> None:
