@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -30,7 +31,7 @@ def test_a_stored_file_is_fetched_by_its_cid(daemons: Homes, tmp_path: Path, dat
     assert out.read_bytes() == data
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "out"]
     rows = meshd("blob", "ls", "--json", home=daemons["dave"]).json
-    assert {"cid": cid_of(data), "bytes": len(data), "kept": True} in rows
+    assert {"cid": cid_of(data), "bytes": len(data), "kept": True, "held_by": ANY} in rows
 
 
 @pytest.mark.long
