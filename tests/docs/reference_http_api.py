@@ -15,6 +15,7 @@ from meshd.daemon.api import schema
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import (
+    blobs,
     certificates,
     disk,
     health,
@@ -38,6 +39,7 @@ RECORDS = (
     | vars(region_capacity)
     | vars(executor_schema)
     | vars(scene_schema)
+    | vars(blobs)
     | vars(jobs)
     | vars(outages)
     | vars(serving_schema)

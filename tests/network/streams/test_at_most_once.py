@@ -16,6 +16,8 @@ from meshd.daemon.applications import opening_log, streams
 from meshd.daemon.applications.streams import MeshStream, MeshStreams, real_now
 from meshd.daemon.laboratory import Laboratory
 from meshd.network.streams import admission
+from meshd.orbits.geometry import PlanGeometry
+from meshd.routing.directory import Directory
 from protocols.errors import MeshError
 from protocols.stream import STREAM, Retry, Segment, StreamMessage, Target
 from protocols.types import NodeId
@@ -59,7 +61,7 @@ class Pair:
             clock=SimpleNamespace(now=real_now, real=real_now),
             driver=SimpleNamespace(post=post, report=lambda note: self.notes.append(note.code)),
             node=SimpleNamespace(
-                router=SimpleNamespace(directory=SimpleNamespace(members={}), pace=REAL_TIME),
+                router=SimpleNamespace(directory=Directory(NEAR, PlanGeometry()), pace=REAL_TIME),
                 membership=SimpleNamespace(verdict=lambda node: None),
             ),
         )
