@@ -330,7 +330,9 @@ def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, A
 def _checked(**keys: Any) -> dict[str, Any]:
     """Return the keys of a job file, or raise "usage" with their conflicts in terms of options."""
     job = Job(kind="command", **keys)
-    if message := "; ".join(text for _, text in (*setting_faults(job), *work_faults(job, "none"))):
+    faults = (*setting_faults(job), *work_faults(job, "none"))
+    # An invalid prefix is no conflict. Like any invalid value, it gets "bad-job-file" later.
+    if message := "; ".join(text for key, text in faults if key != "publish"):
         for key in keys:
             option = "--shm-size" if key == "shm_mb" else f"--{key.replace('_', '-')}"
             message = message.replace(repr(key), option)

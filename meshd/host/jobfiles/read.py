@@ -221,7 +221,7 @@ def _job_faults(
 def _setting_faults(job: Job, known: Container[KeyPath]) -> Iterator[KeyFault]:
     for key, message in setting_faults(job):
         if (_DEPENDS_ON.get(key, key),) not in known:
-            yield KeyFault((key,), message)
+            yield KeyFault((key,), message, "bad-job" if key == "tolerance" else "")
 
 
 def _python_faults(data: dict[str, Any]) -> Iterator[KeyFault]:

@@ -79,3 +79,12 @@ def test_a_command_names_its_options() -> None:
         JobOptions(publish_copies=2).to_keys()
     with pytest.raises(InputError, match=r"--shm-size applies only .* add --image"):
         ContainerOptions(shm_size="1G").to_keys()
+
+
+def test_faults_keep_the_error_codes_of_earlier_releases(tmp_path: Path) -> None:
+    options = JobOptions(publish="tiles/*").to_keys()
+    for keys, code in (({"tolerance": 0.001}, "bad-job"), (options, "bad-job-file")):
+        (tmp_path / "job.json").write_bytes(msgspec.json.encode({"command": ["true"]} | keys))
+        with pytest.raises(InputError) as caught:
+            read_job(tmp_path / "job.json")
+        assert caught.value.code == code
