@@ -447,10 +447,12 @@ class Publications:
         return OutputsSettled(outputs, question.page, is_kept, lost_sinks, listing, is_running)
 
     def _committed_view(self, job: JobId) -> JobView | None:
-        """Return this node's replica of a job, or None unless all of its rows are committed."""
+        """Return a job's replica or removed record, or None unless all its rows are committed."""
         replicator = self._scheduler.replicator
         replica = replicator.replicas.get(job)
-        return replicator.find(job) if replica and replica.raft.is_committed else None
+        if replica is None:
+            return self._scheduler.removals.publishers.get(job)
+        return replicator.find(job) if replica.raft.is_committed else None
 
 
 def _run_of(request: CopyOutputs) -> RunFiles:

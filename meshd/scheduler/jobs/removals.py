@@ -50,6 +50,12 @@ REMOVAL_BACKOFF = Backoff(5 * SECOND, 6 * HOUR)
 RECENT_MAX = 1_024
 """Number of removed attempts that a node remembers, so that late messages do not restore them."""
 
+PUBLISHERS_MAX = 256
+"""Maximum number of removed jobs about whose published outputs a node can still answer."""
+
+PUBLISHER_ROWS_MAX = 50_000
+"""Maximum total number of shard rows that a node keeps in memory for removed jobs."""
+
 LATE_NS = 10 * MINUTE
 """Time for which a sink ignores a removed job's results. Later ones are a new job's with its id."""
 
@@ -88,6 +94,8 @@ class JobRemovals:
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self.retries: RetryQueue[NodeId, JobMessage] = RetryQueue(self._courier, REMOVAL_BACKOFF)
         self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
+        self.publishers: dict[JobId, JobView] = {}
+        """The final records of removed jobs with `publish`, for the nodes that are in doubt."""
         replicator.was_removed = self._had_deadline
 
     def awaited(self, job: JobId) -> list[NodeId]:
@@ -280,8 +288,24 @@ class JobRemovals:
         effects: list[Effect] = []
         for view in views:
             self._remember(view.job, view.row.home, view.row.deadline, now)
+            self._keep_publisher(view)
             effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
         return [*effects, *results]
+
+    def _keep_publisher(self, view: JobView) -> None:
+        """Keep the committed record of an ended job with `publish`, and evict the oldest ones."""
+        kept = self.publishers
+        kept.pop(view.job, None)
+        if not view.row.spec.publish or view.row.is_restored:
+            return
+        replica = self._replicator.replicas.get(view.job)
+        is_led = view.job in self._coordinator.store.jobs
+        is_committed = is_led or (replica is not None and replica.raft.is_committed)
+        if is_committed and view.row.status is not JobStatus.RUNNING:
+            kept[view.job] = view
+        rows = sum(len(each.rows) for each in kept.values())
+        while len(kept) > PUBLISHERS_MAX or rows > PUBLISHER_ROWS_MAX:
+            rows -= len(kept.pop(next(iter(kept))).rows)
 
     def _forget_results(self, job: JobId, homes: set[NodeId] | None, now: Instant) -> list[Effect]:
         """Delete a job's results from these homes, or from all, and remember their attempts."""
