@@ -145,10 +145,9 @@ _OWNERS: dict[int, tuple[OwnerKind, ...]] = {
     Part.FILES: (OwnerKind.FILE, OwnerKind.TASK),  # A watched folder also repairs a task's file.
     Part.STANDING: (OwnerKind.STANDING_JOB, OwnerKind.STANDING_RESULT),
     Part.STANDING_MEMBER: (OwnerKind.DUTY, OwnerKind.TASK),
-    Part.SKY: (OwnerKind.SKY,),
     Part.PUBLICATIONS: (OwnerKind.OUTPUTS,),
 }
-"""The kinds of owners whose blobs concern each machine other than the scheduler."""
+"""The kinds of owners whose blobs concern each machine other than the scheduler and the sky."""
 
 _SCHEDULER_OWNERS = (
     *(OwnerKind.JOB, OwnerKind.CHECKPOINT, OwnerKind.CHILD, OwnerKind.SHARD),
@@ -157,8 +156,13 @@ _SCHEDULER_OWNERS = (
 """The kinds of owners in the scheduler that react to a failed fetch or to damage."""
 
 OWNERS_ONLY: dict[type, dict[int, tuple[OwnerKind, ...]]] = {
-    BlobStored: _OWNERS,  # Placement needs the size of an upload before any job holds it.
-    **dict.fromkeys((BlobFailed, BlobDamaged), _OWNERS | {Part.SCHEDULER: _SCHEDULER_OWNERS}),
+    # Placement needs the size of an upload before any job holds it, and the sky does not hold a
+    # missing blob between two fetches.
+    BlobStored: _OWNERS,
+    **dict.fromkeys(
+        (BlobFailed, BlobDamaged),
+        _OWNERS | {Part.SCHEDULER: _SCHEDULER_OWNERS, Part.SKY: (OwnerKind.SKY,)},
+    ),
 }
 """The subscribers that get an event about a blob only if an owner of their kinds holds the blob."""
 

@@ -312,10 +312,9 @@ class SkyVersions:
         author = self._author_needing(stored.cid)
         if author is None:
             return []
-        if (
-            stored.cid not in self._fetching
-            or stored.size <= self._newest[author].sizes[stored.cid]
-        ):
+        is_held = bool(self._blobs.holds.keys(OwnerKind.SKY, stored.cid))
+        was_accepted = is_held and stored.cid not in self._fetching
+        if was_accepted or stored.size <= self._newest[author].sizes[stored.cid]:
             return self._update(now)
         del self._newest[author]
         self._newest = self._adopted | self._newest
