@@ -8,10 +8,11 @@ import msgspec
 import pytest
 
 from meshd.client import published as finder
-from meshd.core import FileRemoved, JobCancelled, Note, StandingJobWanted
+from meshd.core import FileRemoved, JobCancelled, JobForgotten, Note, StandingJobWanted
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import Retention
 from meshd.network.files import published
+from meshd.scheduler.jobs import removals
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
@@ -384,3 +385,40 @@ def test_an_output_is_taken_once_if_an_earlier_release_has_listed_its_first_copy
     monkeypatch.setattr(finder, "list_files", lambda *_: found)
     (taken,) = finder.held_file_finder(None, pytest.fail)("p/**", ())
     assert "maker" in repr(taken)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_a_maker_that_returns_after_its_job_s_removal_keeps_only_the_delivered_run(
+    is_delivered, monkeypatch
+):
+    world = mesh()
+    job = submit(world, "b", "c")
+    with monkeypatch.context() as losing:
+        losing.setattr(Publications, "_answer", lambda *_: None)
+        if not is_delivered:
+            losing.setattr(Publications, "_reply", lambda *_: Note("reply-lost"))
+        first = run_until_published(world)
+        world.run_for(SECOND)
+    world.kill(first)
+    world.run_for(MINUTE)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(SECOND)
+    world.restart(first)
+    world.run_for(MINUTE)
+    (holder,) = holders(world)
+    assert (holder == first) == is_delivered
+    assert_settled(world)
+
+
+@pytest.mark.parametrize("limit", ["PUBLISHERS_MAX", "PUBLISHER_ROWS_MAX"])
+def test_the_oldest_records_of_removed_jobs_are_evicted(limit, monkeypatch):
+    monkeypatch.setattr(removals, limit, 1)
+    world = mesh()
+    for _ in range(2):
+        job = submit(world, "b")
+        world.run_for(5 * SECOND)
+        world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+        world.run_for(SECOND)
+    assert list(world.node("a").scheduler.removals.publishers) == [job]
