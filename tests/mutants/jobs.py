@@ -129,15 +129,18 @@ def ending_job_goes_on(original):
     return begin_ending
 
 
-@mutant("a blob is released with the first of its pins", Holds, "release")
+@mutant("a blob is released with the first of its holds", Holds, "declare")
 def blob_released_too_early(original):
-    def release(self, kind, key):
-        for cid in self.of_kind(kind).get(key, ()):
-            for other in list(self.owners[cid]):
+    def declare(self, kind, key, cids):
+        cids = tuple(cids)
+        dropped = [cid for cid in self.of_kind(kind).get(key, ()) if cid not in cids]
+        original(self, kind, key, cids)
+        for cid in dropped:
+            for other in list(self.owners.get(cid, ())):
                 for each in self.keys(other, cid):
-                    self.declare(other, each, [c for c in self.of_kind(other)[each] if c != cid])
+                    original(self, other, each, [c for c in self.of_kind(other)[each] if c != cid])
 
-    return release
+    return declare
 
 
 @mutant("a node keeps the files of shards that have ended", ShardHolds, "remove")
