@@ -124,7 +124,9 @@ class JobClient:
         for view in filter(None, map(scheduler.find, attempt_ids(log.job))):
             nodes = (view.sink, *scheduler.replicator.members_of(view.job))
             if attempt := world.recorder.jobs.get(world.recorder.job_key(view.job, host.id)):
-                attempt.removal = JobRemoval(world.now, host.incarnation, view, nodes)
+                stores = [each.blobs for each in world.hosts.values()]
+                is_lost = any(each.is_lost(cid) for each in stores for cid in view.row.spec.cids)
+                attempt.removal = JobRemoval(world.now, host.incarnation, view, nodes, is_lost)
         world.inject(host, JobForgotten(log.job, everywhere=True))
 
     def _key_of(self, job: str) -> JobId:

@@ -122,7 +122,7 @@ class JobSurvival:
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
-            or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view))
+            or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view, log))
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
 
@@ -132,11 +132,12 @@ class JobSurvival:
             list(raft_state_in(host.rows, view.job).voters) == [host.id] for host in self._remaining
         )
 
-    def _has_lost_input(self, view: JobView) -> bool:
+    def _has_lost_input(self, view: JobView, log: JobLog) -> bool:
         """Return whether a job has failed for a blob of its own that damage has taken for good."""
         stores = [host.blobs for host in self._remaining]
         lost = (cid for cid in view.row.spec.cids if any(each.is_lost(cid) for each in stores))
-        return view.row.code in (DAMAGED, "blob-missing") and any(lost)
+        is_lost = log.removal.had_lost_blob if log.removal else any(lost)
+        return view.row.code in (DAMAGED, "blob-missing") and is_lost
 
     def _check_results(self, view: JobView, log: JobLog) -> None:
         is_falsified = any(

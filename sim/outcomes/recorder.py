@@ -481,3 +481,5 @@ class JobRemoval:
     """The job's last state."""
     nodes: tuple[NodeId, ...]
     """The job's sink and guardians."""
+    had_lost_blob: bool
+    """Whether damage had taken a blob of the job. A disk that is wiped later no longer shows it."""
