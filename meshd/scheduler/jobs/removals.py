@@ -31,6 +31,7 @@ from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols import abilities
 from protocols.codecs import JOB
+from protocols.guard import AppendRows, RaftMessage, RequestVote
 from protocols.job import REMOVED_AT_ONCE_MAX, JobMessage, JobsRemoved, RemoveJobs, Requester
 from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
@@ -96,7 +97,7 @@ class JobRemovals:
         self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
         self.publishers: dict[JobId, JobView] = {}
         """The final records of removed jobs with `publish`, for the nodes that are in doubt."""
-        replicator.was_removed = self._had_deadline
+        replicator.answer_if_removed = self._answer_guardian
 
     def awaited(self, job: JobId) -> list[NodeId]:
         """Return the nodes that have not confirmed the removal of a job yet."""
@@ -112,9 +113,23 @@ class JobRemovals:
             return False
         return self._router.steady.read(now) < self._recent[job].at + LATE_NS
 
-    def _had_deadline(self, job: JobId, deadline: Instant | None) -> bool:
-        removed = self._recent.get(job)
-        return deadline is not None and removed is not None and removed.deadline == deadline
+    def _answer_guardian(
+        self, source: NodeId, message: RaftMessage, now: Instant
+    ) -> list[Effect] | None:
+        """Answer a guardian that campaigns for a removed job, or return None for another message.
+
+        Such a guardian was not known at the removal, or its disk has been rolled back. The job's
+        home repeats the removal, or else the guardian would hold its blobs until the deadline.
+        """
+        removed = self._recent.get(message.job)
+        if removed is None or not isinstance(message, AppendRows | RequestVote):
+            return None
+        if removed.deadline is None or removed.deadline != message.ends_at:
+            return None
+        job = parse_id(message.job).first
+        if removed.home != self._me or source in self.awaited(job) or self._views(job):
+            return []
+        return self._tell(source, job, now)
 
     def is_in_charge(self, job: JobId) -> bool:
         """Return whether this node may remove a job everywhere, as its home or its coordinator."""
@@ -264,16 +279,16 @@ class JobRemovals:
         nodes: set[NodeId | None] = set()
         for view in views:
             nodes |= {view.row.home, view.row.spec.sink, *view.row.sinks, *self._guardians(view)}
-        steady = self._router.steady.read(now)
-        effects: list[Effect] = []
-        for node in sorted(node for node in nodes if node is not None and node != self._me):
-            pending = self._pending.setdefault(node, {})
-            pending[job] = steady
-            effects.append(Persist(_key(job, node), msgspec.json.encode(steady)))
-            effects += self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
-            if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
-                self.retries.add(node, now)
-        return effects
+        others = sorted(node for node in nodes if node is not None and node != self._me)
+        return [effect for node in others for effect in self._tell(node, job, now)]
+
+    def _tell(self, node: NodeId, job: JobId, now: Instant) -> list[Effect]:
+        pending = self._pending.setdefault(node, {})
+        pending[job] = steady = self._router.steady.read(now)
+        given_up = self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
+        if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
+            self.retries.add(node, now)
+        return [Persist(_key(job, node), msgspec.json.encode(steady)), *given_up]
 
     def _end(self, node: NodeId, jobs: Iterable[JobId]) -> list[Effect]:
         pending = self._pending.get(node, {})

@@ -232,7 +232,8 @@ class JobReplicator:
         """The incarnation in each follower's latest reply, and until when it is presumed alive."""
         self._memory = GuardianMemory.from_random(rng)
         self.departed = DepartedJobs()
-        self.was_removed: Callable[[JobId, Instant | None], bool] = lambda job, deadline: False
+        self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
+        self.answer_if_removed = lambda source, message, now: None
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -427,11 +428,11 @@ class JobReplicator:
         is_vouched = isinstance(message, RequestVote) and self._memory.proves_absence(message)
         effects: list[Effect] = []
         if is_new := name not in self.replicas:
+            if (answer := self.answer_if_removed(source, message, now)) is not None:
+                return answer
             effects = self._make_room()
             is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
             if not (isinstance(message, AppendRows) or is_vouched) or is_full:
-                return effects
-            if isinstance(message, AppendRows) and self.was_removed(name, message.ends_at):
                 return effects
             self._add(name)
         replica = self.replicas[name]
