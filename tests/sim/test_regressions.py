@@ -328,6 +328,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         "loss-report-behind-failed-commit",
         "link-state-lost-at-the-end",
         "pass-with-unequal-clocks",
+        "removed-job-whose-damaged-disk-is-wiped",
     ],
 )
 def test_no_invariant_fails_in_a_healthy_mesh(scenario):
@@ -457,3 +458,9 @@ def test_a_verified_job_is_taken_over_with_results_from_before_its_group():
 def test_the_last_guardian_of_a_forgotten_attempt_does_not_contradict_a_retry():
     """Guard against a check that confuses two attempts with one number after a restore."""
     assert violation_in("retry-beside-a-stranded-guardian") == ""
+
+
+@pytest.mark.long
+def test_a_guardian_whose_disk_is_rolled_back_is_told_again_of_a_removal():
+    """Guard against it holding the removed job's blobs until the job's deadline."""
+    assert violation_in("rolled-back-guardian-of-a-removed-job") == ""
