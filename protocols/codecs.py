@@ -113,7 +113,7 @@ class LinkCodec(Codec[LinkMessage]):
     def encode(self, message: LinkMessage) -> bytes:
         if type(message) is Accepted and message.reply is None:  # `shortened` is much slower
             return self._encoder.encode((_ACCEPTED_TAG, message.packet, message.hop))
-        if type(message) is Hello or type(message) is Bye:
+        if type(message) in (Hello, Bye, Records):
             return super().encode(message)
         if type(message) is not ExtendedPacket:
             return self._encoder.encode(message)
