@@ -7,6 +7,7 @@ command that needs them runs.
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Iterable, Mapping
@@ -24,6 +25,9 @@ from meshd.cli.old_spellings import respell_command, respell_options
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
 from meshd.host.adapters.terminal import print_line, print_status
 from protocols.errors import InputError, MeshError
+
+ABOUT = "Run laser-linked satellites as one computer. To try it: meshd demo --open"
+"""The first line of the program's help."""
 
 EPILOG = (
     "Exit codes: 0 ok, 1 failed, 2 usage, 3 no daemon, 4 not found, 5 no route or no "
@@ -80,11 +84,24 @@ SECTIONS = {
 }
 """Top-level commands by their heading in the help: "module.function", or a key of `GROUPS`."""
 
+SUMMARIES = {
+    "demo": "Run a demo mesh of 72 daemons on this machine.",
+    "up": "Start a daemon, which runs until Ctrl-C or `meshd down`.",
+    "down": "Drain the daemon and stop it.",
+    "status": "Show a summary of the daemon's state.",
+    "dashboard": "Open the web dashboard in a browser.",
+    "doctor": "Check the daemon, its files and this machine for problems.",
+    "connect": "Open a persistent link to another node.",
+    "nodes": "List all nodes of the mesh with their state and load.",
+    "run": "Run a Python script on the mesh, with the dependencies that it declares.",
+    "route": "Find the best path between two nodes or places.",
+    "ping": "Measure the round-trip time to a node.",
+}
+"""The first line of each main command's help, so that `meshd --help` need not import them."""
+
 MAIN_COMMANDS = frozenset(
-    {"demo", "up", "down", "config", "status", "dashboard", "doctor", "connect", "nodes"}
-    | {"run", "job", "service", "model", "region", "letter", "blob", "tunnel", "route", "ping"}
-    | {"file", "standing"}
-)
+    {"config", "job", "service", "model", "region", "letter", "blob", "tunnel", "file", "standing"}
+).union(SUMMARIES)
 """The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
 
 
@@ -325,14 +342,29 @@ def build_app(word: str = "", second_word: str = "") -> typer.Typer:
     """
     entries = list(chain(*SECTIONS.values()))
     chosen = [each for each in entries if _name_of(each) == word]
-    about = "Run laser-linked satellites as one computer. To try it: meshd demo --open"
-    app = _group("meshd", about, [each for each in chosen or entries if each not in GROUPS])
+    app = _group("meshd", ABOUT, [each for each in chosen or entries if each not in GROUPS])
     for name in filter(GROUPS.__contains__, chosen or entries):
         help, *members = GROUPS[name]
         named = [each for each in members if chosen and _name_of(each) == second_word]
         app.add_typer(_group(name, help, named or members))
     app.callback(cls=SectionedGroup)(program_options)
     return app
+
+
+def build_overview() -> typer.Typer:
+    """Build an application that only lists the commands, and so imports none of them."""
+    app = _group("meshd", ABOUT, ())
+    for name in map(_name_of, chain(*SECTIONS.values())):
+        summary = GROUPS[name][0] if name in GROUPS else SUMMARIES.get(name)
+        app.command(name, help=summary)(lambda: None)
+    app.callback(cls=SectionedGroup)(program_options)
+    return app
+
+
+def _needs_no_command(words: list[str]) -> bool:
+    """Return whether the arguments ask only for the program's help or version."""
+    is_completing = "_MESHD_COMPLETE" in os.environ
+    return not is_completing and words in ([], ["-h"], ["--help"], ["--version"])
 
 
 def __getattr__(name: str) -> typer.Typer:
@@ -347,7 +379,8 @@ def main() -> None:
     completion_init()
     try:
         words = respell_command("meshd", sys.argv[1:3])
-        code = build_app(*words[:2])(prog_name="meshd", standalone_mode=False)
+        app = build_overview() if _needs_no_command(words) else build_app(*words[:2])
+        code = app(prog_name="meshd", standalone_mode=False)
     except NoArgsIsHelpError as error:
         print_status(*error.format_message().splitlines())
         code = USAGE
