@@ -13,6 +13,7 @@ from pathlib import Path
 
 from meshd.base.telemetry import telemetry_environment
 from meshd.core import RunShard
+from meshd.host.workers.child.process_tree import own_proc_file
 from protocols.types import SECOND
 
 FILES_MAX = 10_240
@@ -32,9 +33,6 @@ _NICE = 10
 
 _PR_SET_CHILD_SUBREAPER = 36
 """The `prctl` option that makes a process adopt its orphaned descendants (linux/prctl.h)."""
-
-_STATUS = Path("/proc/self/status")
-"""The Linux file from which a process reads the size of its own data segment."""
 
 _NO_MEMORY = (
     "memoryerror",
@@ -149,5 +147,5 @@ def _data_bytes() -> int | None:
     """Return the memory that counts towards this process's RLIMIT_DATA, or None if unknown."""
     if sys.platform != "linux":
         return None
-    kilobytes = _STATUS.read_bytes().partition(b"VmData:")[2].partition(b"kB")[0]
+    kilobytes = own_proc_file("status").partition(b"VmData:")[2].partition(b"kB")[0]
     return int(kilobytes) * 1024 if kilobytes else None

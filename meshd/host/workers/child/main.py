@@ -148,7 +148,7 @@ class Worker:
         try:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
-            elif self._run_program(assignment, blobs):
+            elif self._run_program(assignment, blobs, output):
                 finished = replace(finished, urgent=True)
             size = output.stat().st_size
             data = None
@@ -195,17 +195,17 @@ class Worker:
         used = UNSET if wanted == CPU else outputs.accelerator
         return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
 
-    def _run_program(self, assignment: Assignment, blobs: ShardBlobs) -> bool:
+    def _run_program(self, assignment: Assignment, blobs: ShardBlobs, output: Path) -> bool:
         """Run a command or a WebAssembly module in the run folder, and collect what it wrote.
 
         Returns:
             Whether the program has marked its result as urgent.
         """
         shard = assignment.shard
-        output = Path(assignment.output)
         folder = self._run_folder
+        is_command = shard.kind == "command"
         folder.prepare(shard, blobs)
-        prepared = names_in_work(folder)
+        prepared = names_in_work(folder) if is_command else set()
         if assignment.confinement is not None and assignment.confinement.image is not None:
             prepared |= assignment.confinement.image.provided_names()
         obstacle = folder.unpack_passed(shard, blobs, prepared)
@@ -213,7 +213,7 @@ class Worker:
             prepared.add(PASSED_FOLDER)
         files = FileWatch(shard, folder, output)
         try:
-            if shard.kind == "command":
+            if is_command:
                 command.run(shard, folder, output, files, assignment.confinement, self._control)
             else:
                 module = self._load_module(shard, blobs, assignment.compiled)
@@ -222,11 +222,14 @@ class Worker:
             if obstacle:
                 report_unpassed_files(folder, obstacle)
             files.finish()  # a limit takes precedence over the failure that it caused
-        folder.collect(output)
         folder.out_archive.unlink(missing_ok=True)
+        if not is_command and not any(folder.out.iterdir()):  # A module can write nowhere else.
+            return False
+        folder.collect(output)
         is_urgent = folder.take_urgent_mark()
         pack_out_files(folder)
-        report_stray_files(folder, prepared)
+        if is_command:
+            report_stray_files(folder, prepared)
         return is_urgent
 
     def _load_module(

@@ -57,7 +57,7 @@ def pack_out_files(folder: RunFolder) -> None:
     Raises:
         MeshError: "out-files-limit" if the files are too large, too many or unreadable.
     """
-    out = folder.work / "out"
+    out = folder.out
     if out.is_symlink() or not out.is_dir() or not any(out.iterdir()):
         return
     _resolve_links(folder, out)

@@ -7,6 +7,7 @@ import os
 import stat
 import sys
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 
 import psutil
@@ -55,6 +56,10 @@ class ProcessTree:
         self._members = members - {os.getpid()}
 
 
+_PROC_FILE_BYTES = 1 << 16
+"""Number of bytes that are read of a file in /proc/self."""
+
+
 def _parent(pid: str) -> int:
     """Return the id of a Linux process's parent, or -1 if the process has ended."""
     try:
@@ -87,10 +92,21 @@ def proportional_bytes(pid: int) -> int:
         return resident_bytes(pid)
 
 
+def own_proc_file(name: str) -> bytes:
+    """Return the present text of a small file in /proc/self, which stays open for the next call."""
+    return os.pread(_open_proc_file(os.getpid(), name), _PROC_FILE_BYTES, 0)
+
+
+@cache
+def _open_proc_file(pid: int, name: str) -> int:
+    """Open a file in /proc/self. `pid` only keeps a forked child from using its parent's file."""
+    return os.open(f"/proc/self/{name}", os.O_RDONLY)
+
+
 def written_bytes() -> int:
     """Return the bytes that this process and its reaped descendants have written; 0 if unknown."""
     try:
-        return int(Path("/proc/self/io").read_bytes().partition(b"wchar:")[2].split()[0])
+        return int(own_proc_file("io").partition(b"wchar:")[2].split()[0])
     except (OSError, IndexError):
         return 0
 

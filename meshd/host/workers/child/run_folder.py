@@ -71,6 +71,11 @@ class RunFolder:
         return self.folder / "work"
 
     @cached_property
+    def out(self) -> Path:
+        """The folder for the program's files, and the only one that a module can change."""
+        return self.work / "out"
+
+    @cached_property
     def stdin(self) -> Path:
         """The file that is the program's stdin: all of its inputs, concatenated."""
         return self.folder / "stdin"
@@ -91,12 +96,12 @@ class RunFolder:
     @cached_property
     def state(self) -> Path:
         """The path at which the running program saves its checkpoint."""
-        return self.work / "out" / "state"
+        return self.out / "state"
 
     @cached_property
     def result(self) -> Path:
         """The path at which the program may write its output instead of to stdout."""
-        return self.work / "out" / "result"
+        return self.out / "result"
 
     def prepare(self, shard: RunShard, blobs: ShardBlobs) -> None:
         """Copy the shard's inputs, checkpoint and files here, so the program may modify them."""
@@ -181,7 +186,7 @@ class RunFolder:
 
     def take_urgent_mark(self) -> bool:
         """Return whether the program has created `out/.urgent`, and delete that file."""
-        mark = self.work / "out" / ".urgent"
+        mark = self.out / ".urgent"
         # A symbolic link could lead outside the folder.
         is_marked = mark.is_file() and not (self.work.is_symlink() or mark.parent.is_symlink())
         if is_marked:

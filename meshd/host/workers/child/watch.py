@@ -66,7 +66,9 @@ class FileWatch:
         self._stdout = stdout
         default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
         self._bytes_max = shard.scratch_bytes_max or default
-        self._given = _disk_usage(folder.work)
+        is_command = shard.kind == "command"
+        self._roots = (folder.work, changes_folder(folder.work)) if is_command else (folder.out,)
+        self._given = _disk_usage(folder.work) if is_command else (0, 0)
         self._written_before = written_bytes()
         self._was_short_of_descriptors = False
         self._due = 0.0
@@ -98,7 +100,7 @@ class FileWatch:
         """
         self._check_output()
         self._check_scratch(0)
-        errors = self._folder.stderr_ends().lower()
+        errors = self._folder.stderr_ends().lower() if _size(self._folder.stderr) else b""
         if self._was_short_of_descriptors and b"too many open files" in errors:
             raise _too_many_open_files()
         if b"no space left on device" in errors:
@@ -111,7 +113,7 @@ class FileWatch:
             raise MeshError("output-limit", f"its output is larger than its limit of {limit}")
 
     def _check_scratch(self, unnamed_bytes: int) -> None:
-        files, size = _disk_usage(self._folder.work, changes_folder(self._folder.work))
+        files, size = _disk_usage(*self._roots)
         size += unnamed_bytes + _size(self._folder.stderr) - self._given[1]
         limit = f"scratch_mb = {self._bytes_max >> 20}"
         if size > self._bytes_max:
