@@ -6,7 +6,7 @@
 #   install.sh install PREFIX      meshd and meshsim in PREFIX/bin, in an environment of their own
 #   install.sh uninstall PREFIX    removes what `install` created
 #
-# The variable PYTHON selects the interpreter. By default the first suitable one on PATH is used.
+# The variable PYTHON selects the interpreter. By default the newest suitable one on PATH is used.
 set -e
 
 export UV_SYSTEM_CERTS=1 PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -58,7 +58,7 @@ find_python() {
   python=$("$uv" python find --no-project --system --python-preference only-managed 3.13)
 }
 
-# make_environment LOCK: creates $env unless a usable one exists, and installs what LOCK pins.
+# make_environment LOCK [editable]: creates $env unless it is usable, and installs what LOCK pins.
 make_environment() {
   [ -z "$PYTHON" ] || is_suitable "$PYTHON" ensurepip ||
     fail "PYTHON=$PYTHON is not a Python 3.11 to 3.13 with its venv module"
@@ -67,6 +67,8 @@ make_environment() {
     echo "Making $env with $("$python" --version)"
     python=$("$python" -c 'import sys; print(sys._base_executable)')
     [ ! -f "$env/pyvenv.cfg" ] || rm -rf "$env"
+    # The installation leaves a core idle, so the first command need not compile the checkout.
+    [ "$2" != editable ] || "$python" -m compileall -qq meshd protocols &
     "$python" -m venv "$env"
   fi
   echo "Installing what $1 pins"
@@ -94,8 +96,11 @@ is_same_file() {
 
 editable() {
   env=$1
-  make_environment "$2"
+  make_environment "$2" editable
+  # This writes the bytecode of the packages that the demo imports.
+  "$env/bin/python" -c 'import meshd.demo.constellation' >/dev/null 2>&1 &
   add -e .
+  wait
 }
 
 install() {
