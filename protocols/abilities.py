@@ -134,6 +134,9 @@ TRAFFIC_COUNTS = Ability(V5)
 JOB_RECOVERY = Ability(V6)
 """The node tells a restored node what has become of that node's jobs."""
 
+MIXED_HOP_LIMITS = Ability(V6)
+"""The node reads a separate hop limit for each record of a gossip message."""
+
 RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 """The node delivers the letters of a sender that has lost the numbers of its streams."""
 

@@ -12,11 +12,14 @@ contain similar numbers of statements. Two nodes whose marks in a range have the
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import chain, repeat
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     DIGEST_ENTRIES_MAX,
     DIGEST_SPANS_MAX,
@@ -102,7 +105,7 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
     tags: Annotated[tuple[Tag, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
 
 
-class Records(msgspec.Struct, frozen=True, array_like=True, tag="records"):
+class Records(LastFieldOptional, frozen=True, tag="records"):
     """A batch of signed statements sent to a neighbour."""
 
     records: Annotated[tuple[Record, ...], Meta(max_length=RECORDS_MAX)]
@@ -111,3 +114,9 @@ class Records(msgspec.Struct, frozen=True, array_like=True, tag="records"):
 
     All other statements spread through the whole mesh, and are sent with `HOPS_EVERYWHERE`.
     """
+    hop_limits: Annotated[bytes, Meta(max_length=RECORDS_MAX)] | None = None
+    """One byte for each record, which replaces `hops` for it, or None if `hops` applies to all."""
+
+    def with_hops(self) -> Iterator[tuple[Record, int]]:
+        """Yield each record with the number of further hops that it may travel."""
+        return zip(self.records, chain(self.hop_limits or b"", repeat(self.hops)), strict=False)

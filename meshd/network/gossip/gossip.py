@@ -242,7 +242,7 @@ class Gossip:
                 self._anti_entropy.disconnect(node)
                 return self._ask(now)
             case RecordsLoaded(records=records):
-                return self._receive(self._me, records, now)
+                return self._receive(self._me, Records(records), now)
             case PresenceCarried():
                 return self._on_carried(event, now)
             case RosterLoaded(roster=roster):
@@ -261,13 +261,13 @@ class Gossip:
         self._rows += outdated
         records = tuple(entry.record for entry in entries)
         self._is_restoring = True
-        effects = [*self._reserve(), *self._receive(self._me, records, now)]
+        effects = [*self._reserve(), *self._receive(self._me, Records(records), now)]
         self._is_restoring = False
         return effects
 
     def _on_message(self, node: NodeId, message: LinkMessage, now: Instant) -> list[Effect]:
         if type(message) is Records:
-            return [*self._receive(node, message.records, now, message.hops), *self._ask(now)]
+            return [*self._receive(node, message, now), *self._ask(now)]
         peer = self._peers.get(node)
         if peer is None:
             return []
@@ -310,7 +310,8 @@ class Gossip:
         return self._digests.round_at(self._renew_at, self._table.earliest_expiry)
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects = self._receive(self._me, self._saved.take_due(now), now)
+        due = self._saved.take_due(now)
+        effects = self._receive(self._me, Records(due), now) if due else []
         for _, peer in sorted(self._peers.items()):
             effects += peer.due(self._table, now)
         chosen = []
@@ -460,16 +461,10 @@ class Gossip:
 
     # --- received statements ----------------------------------------------------------------------
 
-    def _receive(
-        self,
-        node: NodeId,
-        records: tuple[Record, ...],
-        now: Instant,
-        hops: int = HOPS_EVERYWHERE,
-    ) -> list[Effect]:
+    def _receive(self, node: NodeId, batch: Records, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         try:
-            for record in records:
+            for record, hops in batch.with_hops():
                 effects += self._read(node, record, now, hops)
         except ProtocolError as error:
             effects.append(refusal(node, error))
@@ -682,15 +677,14 @@ class Gossip:
             return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
         if not isinstance(entry.statement.body, _NEED_CARRY):
             return True
-        known = self._table.get(tag_of(node, KINDS[Presence]))
-        presence = known.statement.body if known else None
-        return isinstance(presence, Presence) and CARRY in presence.features
+        return CARRY in self._table.features(node)
 
     # --- neighbours -------------------------------------------------------------------------------
 
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
         node = ready.node
-        peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
+        peer = GossipPeer(node, ready.link, ready.delay_ns, planned=ready.planned)
+        self._peers[node] = peer
         self._digests.on_link(now)
         self._wants.remove_peer(node)
         self._wants.add_peer(node, ready.delay_ns)

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 
 import protocols
 from meshd.core import Effect, SendFrame
 from meshd.core.roster import StatementEntry
 from meshd.network.gossip.table import StatementTable
 from protocols import LinkMessage
+from protocols.abilities import MIXED_HOP_LIMITS
 from protocols.bounds import DIGEST_ENTRIES_MAX, HOPS_EVERYWHERE, RECORDS_MAX
 from protocols.gossip import Have, Held, Records
 from protocols.record import Record
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId, NodeId
 
 FLUSH_NS = 100 * MILLISECOND
 """Time for which this node's own statements are queued, so that several can share a frame."""
@@ -49,6 +51,7 @@ class GossipPeer:
     The queues hold the tags of stored statements, so the size of the table bounds them.
     """
 
+    node: NodeId
     link: LinkId
     delay_ns: Duration = 0
     to_send: dict[int, None] = field(default_factory=dict)
@@ -161,7 +164,22 @@ class GossipPeer:
             yield Have(tuple(held))
 
     def _records(self, table: StatementTable) -> Iterator[LinkMessage]:
-        """Dequeue statements and yield them as `Records` messages, one per remaining hop limit."""
+        """Dequeue statements and yield them as one `Records` message.
+
+        A neighbour that cannot read mixed hop limits gets one message for each limit.
+        """
+        batches = self._dequeue(table)
+        if len(batches) > 1 and MIXED_HOP_LIMITS.is_among(table.features(self.node)):
+            limits = bytes(hops for hops, batch in batches.items() for _ in batch)
+            # A neighbour that has just been downgraded reads only the common limit. With the
+            # highest, a statement may travel too far, but it misses no node.
+            yield Records(tuple(chain(*batches.values())), max(batches), limits)
+        else:
+            for hops, batch in batches.items():
+                yield Records(tuple(batch), hops)
+
+    def _dequeue(self, table: StatementTable) -> dict[int, list[Record]]:
+        """Take about one frame of records from the queue, grouped by their remaining hop limit."""
         batches: dict[int, list[Record]] = {}
         count = size = 0
         while self.to_send and count < RECORDS_MAX and size < FRAME_RECORDS_BYTES_MAX:
@@ -176,5 +194,4 @@ class GossipPeer:
             batches.setdefault(hops, []).append(entry.record)
             count += 1
             size += len(entry.record.statement) + len(entry.record.signature)
-        for hops, records in batches.items():
-            yield Records(tuple(records), hops)
+        return batches

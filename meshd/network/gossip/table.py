@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from meshd.core.roster import EMPTY_ROSTER, Roster, StatementEntry
 from protocols.gossip import Held, Listed, Span
-from protocols.record import Beacon
+from protocols.record import KINDS, Beacon, Presence
 from protocols.sky import SkyManifest
-from protocols.tag import TAG_MAX
+from protocols.tag import TAG_MAX, tag_of
 from protocols.types import Instant, NodeId
 
 
@@ -54,6 +54,12 @@ class StatementTable:
     def received(self, tags: Iterable[int]) -> list[StatementEntry]:
         """Return the statements with these tags, not counting those in the roster."""
         return [self._received[tag] for tag in tags if tag in self._received]
+
+    def features(self, node: NodeId) -> tuple[str, ...]:
+        """Return the features in a node's presence, or () if its presence is unknown."""
+        entry = self.get(tag_of(node, KINDS[Presence]))
+        presence = entry.statement.body if entry else None
+        return presence.features if isinstance(presence, Presence) else ()
 
     def sequence(self, tag: int) -> int:
         """Return the sequence number of the statement with this tag, or 0 if there is none."""

@@ -31,6 +31,7 @@ from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
 from meshd.routing.local_health import LocalHealth
 from protocols.bounds import RECORD_BYTES_MAX
 from protocols.errors import ProtocolError
+from protocols.features import V5, V6
 from protocols.gossip import Ask, Digest, Have, Held, Records, Span
 from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.record import (
@@ -175,6 +176,26 @@ def test_beacons_go_a_few_hops_and_are_in_no_digest() -> None:
         assert machine.view() == (read(signed),)
         greeting = sent(machine.handle(LinkReady(LINK, B, True, 0), T0))
         assert greeting[-1] == (LINK, Digest((Span(0, 0, 0, 0),)))
+
+
+@pytest.mark.parametrize("feature", [V5, V6])
+def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: str) -> None:
+    beacon = Beacon(1, 1, 0, SECOND, 1.0, ("onnx",))
+    far, spent, near = (
+        sign(Statement(author, 1, T0, HOUR, beacon), modelled_signer(author))
+        for author in (Z, NodeId("Y"), B)
+    )
+    machine = gossip(A)
+    machine.handle(LinkReady(LinkId(2), C, True, 0), T0)
+    neighbour = Statement(C, 1, T0, HOUR, Presence("c", "", (), features=(feature,)))
+    give(machine, sign(neighbour, modelled_signer(C)), sender=C)
+    batch = Records((far, spent, near), 7, bytes([3, 0]))  # The last record has the common limit.
+    machine.handle(MessageReceived(LINK, B, batch), T0)
+    relayed = [message for _, message in sent(machine.handle(TimerFired(), T0 + RELAY_NS))]
+    if feature == V6:
+        assert relayed == [Records((far, near), 6, bytes([2, 6]))]
+    else:
+        assert relayed == [Records((far,), 2), Records((near,), 6)]
 
 
 def test_a_slow_node_relays_beacons_later_and_other_statements_at_once() -> None:
