@@ -119,7 +119,7 @@ def _leaf(data: bytes) -> bytes:
 
 def _parent(one: bytes, other: bytes) -> bytes:
     """Hash two Merkle nodes in sorted order, so that a proof need not say which side is which."""
-    return sha256(b"\1" + min(one, other) + max(one, other)).digest()
+    return sha256(b"\1" + (one + other if one < other else other + one)).digest()
 
 
 def read_receipt(signed: SignedReceipt) -> WorkReceipt:
@@ -145,6 +145,6 @@ def is_genuine(signed: SignedReceipt, receipt: WorkReceipt, verifier: Verifier) 
     proof = receipt.proof
     if proof is None:
         return verifier(receipt.node, DOMAIN + signed.receipt, signed.signature)
-    siblings = (proof[at : at + _HASH_BYTES] for at in range(0, len(proof), _HASH_BYTES))
+    siblings = [proof[at : at + _HASH_BYTES] for at in range(0, len(proof), _HASH_BYTES)]
     root = reduce(_parent, siblings, _leaf(signed.receipt.removesuffix(proof)))
     return verifier(receipt.node, BATCH_DOMAIN + root, signed.signature)

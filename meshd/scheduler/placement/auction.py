@@ -303,7 +303,7 @@ class Auctioneer:
 
     def next_deadline(self) -> Instant | None:
         """Return the earliest bid deadline of the open auctions, or None if none is open."""
-        return min((auction.until for auction in self._open.values()), default=None)
+        return min(auction.until for auction in self._open.values()) if self._open else None
 
     def open(
         self,

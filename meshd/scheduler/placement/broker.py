@@ -128,9 +128,11 @@ class ResourceBroker:
         return len(self._explanations)
 
     def next_deadline(self) -> Instant | None:
-        times = [heap[0][0] for heap in self._deferred.values()]
         bids_at = self._auctioneer.next_deadline()
-        return min(times if bids_at is None else [*times, bids_at], default=None)
+        if not self._deferred:
+            return bids_at
+        times = [heap[0][0] for heap in self._deferred.values()]
+        return min(times if bids_at is None else [*times, bids_at])
 
     def deferred(self, job: JobId) -> list[ShardPlacement]:
         """Return a job's placements that are decided, but whose offers are not due yet."""

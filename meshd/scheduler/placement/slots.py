@@ -334,7 +334,8 @@ class SlotSchedule(Generic[Key]):
         """
         if task.begins_at is not None and not task.is_first:
             return False
-        if all(other.begins_at is None for other in self._waiting.values()):
+        stages = [other for other in self._waiting.values() if other.begins_at is not None]
+        if not stages:
             return False
         ends_at = now + self._run_ns(task)
         is_passed = not task.is_first and now < task.taken_at + KEPT_MAX_NS

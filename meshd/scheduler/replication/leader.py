@@ -6,6 +6,7 @@ leader sends each follower the rows that changed since the state it last acknowl
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from dataclasses import dataclass, field
 
 from meshd.base.waits import Pace
@@ -88,7 +89,7 @@ class LeaderState:
     formed: Version = 1
     """The first version that contains the current membership."""
     changed: dict[str, Version] = field(default_factory=dict)
-    """The version in which each row was last written, by row key."""
+    """The version in which each row was written, by row key and oldest first."""
     followers: dict[NodeId, FollowerProgress] = field(default_factory=dict)
 
     def set_followers(self, nodes: tuple[NodeId, ...], now: Instant) -> None:
@@ -165,8 +166,13 @@ class LeaderState:
         # one would differ from the delta that the follower may have begun to reassemble.
         has_base = progress.matched >= StateVersion(state.held.term, self.first)
         base = progress.matched.version if has_base else 0
-        missing = {key: rows[key] for key in rows if self.changed.get(key, 1) > base}
+        missing = {key: rows[key] for key in self._written_after(base)} if base else rows
         return split_append(job, state, missing, base)
+
+    def _written_after(self, version: Version) -> list[str]:
+        """Return the keys of the rows that are newer than a version of this term, oldest first."""
+        keys = list(self.changed)
+        return keys[bisect_right(keys, version, key=self.changed.__getitem__) :]
 
 
 def next_heartbeat(pace: Pace, now: Instant) -> Instant:

@@ -172,11 +172,11 @@ def pack_rows(rows: dict[str, bytes]) -> list[tuple[Row, ...]]:
     several groups are sorted by key, because a follower can combine the parts of two transmissions,
     and a restart changes the order of the sender's rows.
     """
-    if sum(len(value) + len(key) + 8 for key, value in rows.items()) > PART_BYTES:
-        rows = dict(sorted(rows.items()))
+    if sum(map(len, rows)) + sum(map(len, rows.values())) + 8 * len(rows) <= PART_BYTES:
+        return [tuple(map(Row, rows, rows.values()))]
     parts: list[list[Row]] = [[]]
     size = 0
-    for key, value in rows.items():
+    for key, value in sorted(rows.items()):
         if parts[-1] and size + len(value) > PART_BYTES:
             parts.append([])
             size = 0

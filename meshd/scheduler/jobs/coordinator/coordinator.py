@@ -73,6 +73,7 @@ from meshd.scheduler.jobs.replicated_rows import (
     sinks_of,
 )
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, JobWait, Phase, job_specs
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.estimates import claimed_ns, sort_of
@@ -214,8 +215,7 @@ class JobCoordinator:
         return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
 
     def next_deadline(self) -> Instant | None:
-        times = (self.store.next_deadline(), self.broker.next_deadline())
-        return min((at for at in times if at is not None), default=None)
+        return earliest(self.store.next_deadline(), self.broker.next_deadline())
 
     # --- commands from the local node -----------------------------------------------------------
 
@@ -566,7 +566,7 @@ class JobCoordinator:
                 if known and known.has_ended and isinstance(event, LostLeadership):
                     continue
                 effects += self._on_replication(event, now)
-        return persist_first(effects)
+        return effects and persist_first(effects)
 
     def _on_replication(self, event: ReplicationEvent, now: Instant) -> list[Effect]:
         if isinstance(event, BecameLeader):
@@ -670,7 +670,7 @@ class JobCoordinator:
     def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """End the job if it has completed or failed; otherwise place its waiting shards if due."""
         effects = self._settle(job, now)
-        if job.search_at is None or job.search_at > now:
+        if (search_at := job.search_at) is None or search_at > now:
             return effects
         self._grants.review_absent(job, now)
         effects += self._leases.setbacks.review_inputs(job, now)

@@ -17,7 +17,7 @@ from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMEN
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
-from meshd.scheduler.placement.request import Lot, PlacementRequest
+from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from protocols.errors import InputError
 from protocols.job import Accept, Decline, Finished, ShardMessage
@@ -142,11 +142,10 @@ class ShardDispatcher:
         self, job: ActiveJob, batches: Iterable[tuple[NodeId, list[int]]], now: Instant
     ) -> list[Effect]:
         effects: list[Effect] = []
-        lot = Lot(job.run_ns)
         for node, shards in batches:
             effects += dict.fromkeys(push for i in shards for push in offers.pushed(job, i, node))
+            effects += self._grants.grant_batch(job, shards, node, now)
             for shard in shards:
-                effects += self._grants.grant(job, shard, node, now, lot)
                 job.watches[shard].on_batched(now)
                 self._waits.charge(job, shard, now)
         return effects

@@ -26,6 +26,7 @@ from meshd.scheduler.jobs.coordinator.split import SplitState
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.ready_rows import ReadyRows
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
@@ -179,7 +180,8 @@ class ActiveJob:
         for number in self.waiting:
             self.ready.add(number, self.shard_of(number))
         for shard in range(len(self.copies)):
-            self.settle_output(shard)
+            if shards[shard].phase is Phase.FINISHED or self.row.copies:
+                self.settle_output(shard)
             self.stored += shards[shard].phase is Phase.DELIVERED and not self.consumers[shard]
             if spec.keep_going and shards[shard].failures >= spec.failures_max:
                 self.abandon(shard)
@@ -388,6 +390,8 @@ class ActiveJob:
 
     def shard_of(self, number: int) -> int:
         """Return the shard that row `number` runs, which differs only for a verification copy."""
+        if not self.row.copies:
+            return number
         own = len(self.consumers)
         return number if number < own else self.row.copies[number - own]
 
@@ -473,8 +477,8 @@ class ActiveJob:
         self.count[row.phase] += 1
         if number < len(self.consumers) and not self.consumers[number]:
             self.stored += (row.phase is Phase.DELIVERED) - (before is Phase.DELIVERED)
-        is_wanted = not self.is_backup(number) and self.shard_of(number) not in self.abandoned
-        if row.phase is Phase.WAITING and is_wanted:
+        may_wait = row.phase is Phase.WAITING and not self.is_backup(number)
+        if may_wait and self.shard_of(number) not in self.abandoned:
             self._wait(number)
         else:
             self.waiting.pop(number, None)
@@ -560,14 +564,14 @@ class ActiveJob:
             return self.place_at
         if not self.allows(JobEvent.LEASE_GRANTED):
             return None
-        times = [holder.review_at for holder in self.claims.absent.values()]
-        first = min(times if self.place_at is None else [*times, self.place_at], default=None)
+        first = self.place_at
+        if self.claims.absent:
+            first = earliest(first, *(holder.review_at for holder in self.claims.absent.values()))
         return None if first is None else max(first, self.claims.until)
 
-    def next_deadline(self) -> Instant:
+    def next_deadline(self) -> Instant | None:
         lease_at = self.timers.next_deadline()
-        times = (self.deadline, lease_at, self.search_at, self.state_until, self.backups_at)
-        return min(at for at in times if at is not None)
+        return earliest(self.deadline, lease_at, self.search_at, self.state_until, self.backups_at)
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:

@@ -96,7 +96,9 @@ class LeaseDeadlines:
 
     def backlog_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the time that a thin route to a node still needs for offers and their answers."""
-        begin, end = self._backlogs.get(node, (now, now))
+        if node not in self._backlogs:
+            return 0
+        begin, end = self._backlogs[node]
         return max(0, end - max(now, begin))
 
     def backlogged(self, now: Instant) -> dict[NodeId, Instant]:

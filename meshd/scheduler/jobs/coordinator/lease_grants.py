@@ -127,27 +127,79 @@ class LeaseGrants:
             lot: The shard's expected run time and the size of the data that it needs.
             booking: The shard's predicted times, if placement has computed them.
         """
+        if not self._may_offer(job, shard, node, now):
+            return []
+        offer = self._lease(job, shard, node, now, lot, booking)
+        haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
+        return self._send_lease(job, offer, now, haul_bytes)
+
+    def grant_batch(
+        self, job: ActiveJob, shards: list[int], node: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Offer tiny shards to a node as `grant` does, but work out their common terms once."""
+        lot = Lot(job.run_ns)
+        # On a thin route, each offer adds to the backlog and so lengthens the next lease.
+        is_thin = self._deadlines.thin_allowance_ns(node, now) > 0
+        effects: list[Effect] = []
+        first = None
+        for shard in shards:
+            if first and not is_thin and offers.has_same_terms(job, shard, first.shard):
+                offer = self._lease_like(first, job, shard, node, now)
+            elif self._may_offer(job, shard, node, now):
+                offer = first = self._lease(job, shard, node, now, lot)
+            else:
+                continue
+            effects += self._send_lease(job, offer, now)
+        return effects
+
+    def _may_offer(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
+        """Return whether a node can get a shard's inputs. If not, schedule another attempt."""
         if self._held_inputs.is_lost(job, shard):
             self._held_inputs.hold_back(job, shard, now)
-            return []
+            return False
         if self._waits_for_newer_node(job, shard, node, now):
             job.place_by(now)
-            return []
+            return False
+        return True
+
+    def _lease(
+        self,
+        job: ActiveJob,
+        shard: int,
+        node: NodeId,
+        now: Instant,
+        lot: Lot,
+        booking: Booking | None = None,
+    ) -> Offer:
+        """Lease a shard to a node, and return the offer that the caller must send."""
         self._checkpoints.before_offer(job, shard)
         lease_ns = self._usual_lease_ns(job, shard, lot)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
+        self._deadlines.on_offer(node, now)
+        self._assign(job, shard, node, now, is_ahead=bool(self._loads.gaps.arrival(node, now)))
+        lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
+        return self._offer(job, shard, node, lot, lease_ns, now)
+
+    def _lease_like(
+        self, first: Offer, job: ActiveJob, shard: int, node: NodeId, now: Instant
+    ) -> Offer:
+        """Lease a shard on the terms of the first offer of its batch, and return its own offer."""
+        terms = job.watches[first.shard]
+        job.watches[shard].on_offered(terms.work_ns, terms.lease_ns, None, awaits_input=False)
+        self._assign(job, shard, node, now, is_ahead=first.shard in job.offered_ahead)
+        return offers.offer_like(first, job, shard, self._me)
+
+    def _assign(
+        self, job: ActiveJob, shard: int, node: NodeId, now: Instant, *, is_ahead: bool
+    ) -> None:
+        """Start a lease on the terms in the shard's watch, and count it in the node's load."""
+        watch = job.watches[shard]
         if job.claims.awaited:
             job.claims.awaited.discard(shard)
-        is_ahead = bool(self._loads.gaps.arrival(node, now))
         job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
-        self._deadlines.on_offer(node, now)
         self.extend(job, shard, now)
-        self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
-        lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
-        offer = self._offer(job, shard, node, lot, lease_ns, now)
-        haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
-        return self._send_lease(job, offer, now, haul_bytes)
+        self._loads.on_sent(node, (job.name, shard), watch.work_ns, now, watch.booking)
 
     def _offer(
         self, job: ActiveJob, shard: int, node: NodeId, lot: Lot, lease_ns: Duration, now: Instant

@@ -6,10 +6,10 @@ A state lives in memory only. What is stored and shown is the coarser `JobStatus
 
 from __future__ import annotations
 
-from enum import Enum, auto
+from enum import StrEnum, auto
 
 
-class JobState(Enum):
+class JobState(StrEnum):
     """The state of a job on the node that coordinates it."""
 
     ACCEPTING = auto()
@@ -26,7 +26,7 @@ class JobState(Enum):
     """Another node leads the job, or it has been forgotten."""
 
 
-class JobEvent(Enum):
+class JobEvent(StrEnum):
     """An event that concerns a job as a whole."""
 
     BECAME_DURABLE = auto()

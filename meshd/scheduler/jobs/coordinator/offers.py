@@ -70,6 +70,32 @@ def offer_of(
     )
 
 
+def has_same_terms(job: ActiveJob, number: int, other: int) -> bool:
+    """Return whether `offer_like` can derive a row's offer from that of another in its batch.
+
+    The job must have neither stages nor copies, as `batches.is_tiny` demands.
+    """
+    spec = job.row.spec
+    shard = spec.shards[number]
+    has_own_files = spec.publish or spec.parts or shard.held_by
+    return not has_own_files and shard.weight == spec.shards[other].weight
+
+
+def offer_like(other: Offer, job: ActiveJob, number: int, home: NodeId) -> Offer:
+    """Return the offer of a row that `has_same_terms` as the row of the `other` offer."""
+    shard = job.row.spec.shards[number]
+    row = job.shards[number]
+    return replace(
+        other,
+        shard=number,
+        epoch=row.epoch,
+        inputs=_own_inputs(shard, home),
+        command=shard.command,
+        state=row.saved,
+        ran_ns=row.saved_ns,
+    )
+
+
 def fitted(offer: Offer, features: Sequence[str]) -> Offer:
     """Return an offer that fits in a packet, and that a node with these features can decode."""
     offer = replace(offer, limits=offered_limits(offer.limits, features))
@@ -113,7 +139,7 @@ def options_of(
     """
     work = spec.work(shard)
     whole = work.image or {}
-    image = image_for(whole, features) or dict(islice(whole.items(), 1))
+    image = whole and (image_for(whole, features) or dict(islice(whole.items(), 1)))
     inputs = (shard.input, *(shard.more_inputs or ()))
     files = (work.model, *inputs, *(file.cid for file in work.files), *image_cids(image))
     options = RunOptions(

@@ -149,7 +149,8 @@ class JobStore:
         return self.drop(self.jobs[next(iter(workers or others))])
 
     def next_deadline(self) -> Instant | None:
-        self._update_timers()
+        if self._stirred:
+            self._update_timers()
         return self._timers.next_deadline()
 
     def take_due(self, now: Instant) -> list[ActiveJob]:
@@ -204,4 +205,5 @@ def persist_first(effects: list[Effect]) -> list[Effect]:
 
     The rows are then written in one commit, and no message is sent before they are on disk.
     """
-    return sorted(effects, key=lambda effect: not isinstance(effect, Persist))
+    rows: list[Effect] = [effect for effect in effects if type(effect) is Persist]
+    return rows + [effect for effect in effects if type(effect) is not Persist] if rows else effects

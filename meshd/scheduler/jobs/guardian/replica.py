@@ -255,7 +255,7 @@ class ReplicatedJob:
 
     def drop_checkpoints(self, shards: Iterable[int]) -> None:
         """Release the stored and incoming checkpoints of shards that will not be resumed."""
-        for shard in shards if self.checkpoints or self.arriving else ():
+        for shard in shards:
             self.checkpoints.pop(shard, None)
             self.arriving.pop(shard, None)
             self._release(shard)

@@ -48,6 +48,7 @@ from meshd.scheduler.jobs.replicated_rows import (
     view_of,
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
@@ -359,7 +360,9 @@ class JobReplicator:
     def propose(self, job: JobId, rows: dict[str, bytes], now: Instant) -> list[Effect]:
         """Propose rows to a job's Raft group. A `RowsCommitted` event follows once they commit."""
         replica = self.replicas[job]
-        return self._after(job, replica, replica.raft.propose(rows, now), now)
+        output = replica.raft.propose(rows, now)
+        is_queued = not (output.rows or output.messages)  # The rows go with the next state.
+        return [] if is_queued else self._after(job, replica, output, now)
 
     def discard(self, job: JobId) -> list[Effect]:
         """Delete the record of a job that its user has removed, even if it seems to be running."""
@@ -546,9 +549,8 @@ class JobReplicator:
         return effects
 
     def next_deadline(self) -> Instant | None:
-        parts = (self._table, self._attempts, self._leading.timers, self._following.timers)
-        times = [part.next_deadline() for part in parts]
-        return min([at for at in times if at is not None], default=None)
+        idle_at = (self._leading.timers.next_deadline(), self._following.timers.next_deadline())
+        return earliest(self._table.next_deadline(), self._attempts.next_deadline(), *idle_at)
 
     # --- idle groups ----------------------------------------------------------------------------
 
@@ -616,7 +618,8 @@ class JobReplicator:
         """Turn a Raft call's output into effects, then update blobs, events and membership."""
         raft = replica.raft
         effects = self._effects(name, output, now)
-        replica.drop_checkpoints(results_in(output.rows))
+        if replica.checkpoints or replica.arriving:
+            replica.drop_checkpoints(results_in(output.rows))
         if raft.is_job_ended:
             replica.release_blobs()
             if raft.next_deadline() is None and name in self.live:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from msgspec import UNSET
@@ -77,11 +77,16 @@ class HeldShard:
     """The reports that wait for the next contact with the coordinator."""
     secured_ns: Duration | None = None
     """The shard's total run time at the coordinator's checkpoint, or None if it has none."""
+    lease: Lease = field(init=False)
+    """The current lease on the shard."""
+    blobs: list[tuple[Cid, NodeId]] = field(init=False)
+    """The blobs that the shard needs, each with the node to fetch it from.
 
-    @property
-    def lease(self) -> Lease:
-        """The current lease on the shard."""
-        return self.offer.job, self.offer.shard, self.offer.epoch
+    That node is the coordinator or, for the output of an earlier stage, the node that ran it.
+    """
+
+    def __post_init__(self) -> None:
+        self._read_offer()
 
     def ran_ns(self, now: Instant) -> Duration:
         """Return the total time for which a running shard has run, on this node and on others."""
@@ -101,19 +106,16 @@ class HeldShard:
         self.withheld = ()
         return reports
 
-    @property
-    def blobs(self) -> list[tuple[Cid, NodeId]]:
-        """The blobs that the shard needs, each with the node to fetch it from.
-
-        That node is the coordinator or, for the output of an earlier stage, the node that ran it.
-        """
+    def _read_offer(self) -> None:
+        """Update `lease` and `blobs` from the offer and the coordinator."""
         offer = self.offer
         home = self.scheduler
         model = [(cid, home) for cid in (offer.model, offer.state) if cid is not None]
         files = [(file.cid, home) for file in offer.files]
         if offer.options is not None:
             files += [(cid, home) for cid in offer.options.cids]
-        return [*model, *_inputs_of(offer, home), *files]
+        self.blobs = [*model, *_inputs_of(offer, home), *files]
+        self.lease = (offer.job, offer.shard, offer.epoch)
 
     def has(self, cid: Cid) -> bool:
         """Return whether a blob is one that the shard needs, and that has already arrived."""
@@ -160,6 +162,7 @@ class HeldShard:
             sources=(*(offer.sources or ()), *(ready.sources or ())) or None,
             passed=(*(offer.passed or ()), *passed) or None,
         )
+        self._read_offer()
         added = _inputs_of(ready, self.scheduler)
         self.missing = tuple(dict.fromkeys((*self.missing, *(cid for cid, _ in added))))
         return added
@@ -176,6 +179,7 @@ class HeldShard:
         self.lost = False
         self.secured_ns = None
         self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
+        self._read_offer()
         self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
         self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
         self.renewals = 0

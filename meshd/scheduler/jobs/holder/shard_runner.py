@@ -46,6 +46,7 @@ from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -165,7 +166,7 @@ class ShardRunner:
         return tuple((lease, self.held[lease]) for lease in sorted(self.held))
 
     def next_deadline(self) -> Instant | None:
-        times = (
+        return earliest(
             self._job_deadlines.next_deadline(),
             self._overdue.next_deadline(),
             self.beacon_publisher.publish_at,
@@ -174,7 +175,6 @@ class ShardRunner:
             self.schedule.look_at,
             self.supply.next_deadline(),
         )
-        return min((at for at in times if at is not None), default=None)
 
     def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
         """Return the code with which this node declines such work whatever its load, or ""."""
@@ -604,7 +604,7 @@ class ShardRunner:
         """
         for lease in self._blobs.take_ready():
             self.schedule.ready(lease, now)
-        effects = self._make_way(now)
+        effects = self._make_way(now) if self._outages.may_stop(self._me) else []
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             effects += self._run(self.held[lease], now)
