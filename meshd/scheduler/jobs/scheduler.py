@@ -7,6 +7,7 @@ The components are public attributes of `Scheduler`, so that callers can query t
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from enum import StrEnum, auto
 from random import Random
 from typing import Any, NamedTuple
 
@@ -79,6 +80,7 @@ from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
@@ -91,6 +93,7 @@ from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import (
     STILL_FETCHING,
+    Accept,
     Adopt,
     Bid,
     CancelRequest,
@@ -108,19 +111,44 @@ from protocols.job import (
     Renew,
     Requester,
     ResultReady,
+    ResultStored,
     ResultUnavailable,
     Steal,
     Yield,
 )
 from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
-from protocols.types import HOUR, Duration, Instant, JobId, NodeId
+from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 
 CRAFT_ROW = "craft"
 """Storage key of the row that holds the spacecraft's battery charge and temperature."""
 
 WRONG_DATE_NS = 24 * HOUR
 """Age of an offer's deadline from which a wrong clock must be the cause, and time that it gets."""
+
+
+class _Side(StrEnum):
+    """The parts of a scheduler that an event can change. The others are not consulted after it."""
+
+    HOLDER = auto()
+    """The parts that run shards, publish the node's load and steal work."""
+    LEADER = auto()
+    """The coordinator, the guardian and the sink."""
+    BOTH = auto()
+
+
+_SIDES: dict[type, _Side] = {
+    **dict.fromkeys((Probe, Offer, InputsReady, Release, CheckpointStored), _Side.HOLDER),
+    **dict.fromkeys((ShardFinished, ShardLogged, ShardCheckpointed), _Side.HOLDER),
+    **dict.fromkeys((Bid, Accept, Renew, Finished, ResultReady, ResultStored), _Side.LEADER),
+    PayloadArrived: _Side.LEADER,
+    BlobStored: _Side.LEADER,
+}
+"""The side that each frequent event or job message concerns. Any other concerns both.
+
+`PayloadArrived` stands for the ports of guardians and child jobs, and `BlobStored` for a blob that
+no held shard needs.
+"""
 
 
 class SchedulerView(NamedTuple):
@@ -145,7 +173,7 @@ class SchedulerView(NamedTuple):
 class Scheduler:
     """Combines a node's roles in jobs: coordinator, shard runner, sink and guardian.
 
-    After each event it also publishes the node's load in a beacon, if one is due.
+    It also publishes the node's load in a beacon, if one is due.
 
     Args:
         blobs: The node's blobs, of which the scheduler reads sizes and damage, or None.
@@ -202,6 +230,8 @@ class Scheduler:
         self.is_inquiring: Callable[[JobId], bool] = lambda job: False
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""
+        self._deadlines: dict[_Side, Instant | None] = {}
+        """The next deadline of each side that has handled no event since it was asked."""
 
     def _add_sink(self, blobs: Blobs | None, retention: Retention) -> None:
         """Create the parts that store results and delete them, and name the sources of repairs."""
@@ -377,11 +407,21 @@ class Scheduler:
         return None if known is None else known.row
 
     def next_deadline(self) -> Instant | None:
-        parts = (self.coordinator, self.runner, self.replicator, self.stealing, self.loads.shared)
-        times = [part.next_deadline() for part in (*parts, self.removals, self.retention)]
-        if self.host and self.host.children:
-            times.append(self.host.next_deadline())
-        return min((at for at in times if at is not None), default=None)
+        known = self._deadlines
+        if _Side.HOLDER not in known:
+            known[_Side.HOLDER] = earliest(
+                self.runner.next_deadline(), self.stealing.next_deadline()
+            )
+        if _Side.LEADER not in known:
+            known[_Side.LEADER] = earliest(
+                self.coordinator.next_deadline(),
+                self.replicator.next_deadline(),
+                self.loads.shared.next_deadline(),
+                self.host.next_deadline() if self.host and self.host.children else None,
+            )
+        # These two also move without an event here: when a peer returns, or the clock is stepped.
+        others = (self.removals.next_deadline(), self.retention.next_deadline())
+        return earliest(known[_Side.HOLDER], known[_Side.LEADER], *others)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -389,29 +429,55 @@ class Scheduler:
         """Process one event, and return the effects that the driver must carry out, in order."""
         if self._router.steady.ahead_ns != self._ahead_ns:
             self._on_clock_jump(self._router.steady.ahead_ns - self._ahead_ns)
-        if isinstance(event, RoutesChanged):
-            self.gaps.clear()
-            self.runner.renewals.on_routes_changed(now)
-            # A new contact plan can change the sunlight on which the last power report rests.
-            return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
         self._makers = {}
-        self.retention.before_event(now)
-        effects = self._handle(event, now)
-        if changes := self.coordinator.apply_replication(now, is_start=type(event) is Started):
-            # Persist a change of leadership and the new leader's actions in one commit.
-            effects = persist_first([*effects, *changes])
-        effects = [self.gaps.outlast(effect, now) for effect in effects]
-        if isinstance(event, TimerFired):  # The retry queue gives these packets their lifetimes.
+        if self.retention.has_limits:
+            self.retention.before_event(now)
+        match event:
+            case PayloadArrived() if event.port == JOB_PORT:
+                return self._on_job_payload(event, now)
+            case RoutesChanged():
+                return self._on_routes_changed(now)
+            case BlobStored() if OwnerKind.SHARD in self.holds.owners.get(event.cid, ()):
+                side = _Side.BOTH
+            case _:
+                side = _SIDES.get(type(event), _Side.BOTH)
+        return self._conclude(event, side, self._handle(event, now), now)
+
+    def _conclude(
+        self, event: Event, side: _Side, effects: list[Effect], now: Instant
+    ) -> list[Effect]:
+        """Add to an event's effects what follows from the changes on the side that it concerned."""
+        is_start = type(event) is Started
+        if side is not _Side.HOLDER:
+            self._deadlines.pop(_Side.LEADER, None)
+            if changes := self.coordinator.apply_replication(now, is_start=is_start):
+                # Persist a change of leadership and the new leader's actions in one commit.
+                effects = persist_first([*effects, *changes])
+            effects += self.loads.shared.update(now)
+        for index, effect in enumerate(effects):
+            if type(effect) is PayloadOffered:
+                effects[index] = self.gaps.outlast(effect, now)
+        if type(event) is TimerFired:  # The retry queue gives these packets their lifetimes.
             effects += self.removals.wake(now)
-        if isinstance(event, Started):
+        if side is _Side.LEADER:
+            return effects
+        self._deadlines.pop(_Side.HOLDER, None)
+        if is_start:
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
-        effects += [*self.stealing.review(now), *self.loads.shared.update(now)]
-        return [*persisted, *effects, *self._beacon(now)]
+        return [*persisted, *effects, *self.stealing.review(now), *self._beacon(now)]
+
+    def _on_routes_changed(self, now: Instant) -> list[Effect]:
+        self._deadlines.clear()
+        self.gaps.clear()
+        self.runner.renewals.on_routes_changed(now)
+        # A new contact plan can change the sunlight on which the last power report rests.
+        return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
 
     def _on_clock_jump(self, by_ns: Duration) -> None:
         self._ahead_ns += by_ns
+        self._deadlines.clear()
         self.runner.on_clock_jump(by_ns)
         for job in self.coordinator.store.jobs.values():
             job.on_clock_jump(by_ns)
@@ -553,10 +619,13 @@ class Scheduler:
     def _on_blob(self, event: BlobStored | BlobFailed | BlobDamaged, now: Instant) -> list[Effect]:
         match event:
             case BlobStored(cid=cid):
-                replicated = self.replicator.on_blob_stored(cid, now)
-                results = self._deliver_here(self.sink.on_blob_stored(cid, now), now)
-                is_for_shard = OwnerKind.SHARD in self.holds.owners.get(cid, ())
-                started = self.runner.on_blob_stored(cid, now) if is_for_shard else []
+                owners = tuple(self.holds.owners.get(cid, ()))
+                is_copy = OwnerKind.ARRIVING_COPY in owners
+                replicated = self.replicator.on_blob_stored(cid, now) if is_copy else []
+                results = (
+                    self._on_result_blob(cid, now) if OwnerKind.ARRIVING_RESULT in owners else []
+                )
+                started = self.runner.on_blob_stored(cid, now) if OwnerKind.SHARD in owners else []
                 checkpoints = self.coordinator.on_blob_stored(event, now)
                 children = self.host.on_blob_stored(cid, now) if self.host else []
                 return [*started, *results, *replicated, *checkpoints, *children]
@@ -584,15 +653,17 @@ class Scheduler:
             self._makers[name] = [row.holder for row in view.rows] if view else []
         return self._makers[name][shard : shard + 1]
 
-    def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
-        """Handle the sink's messages to this same node immediately, instead of sending them.
+    def _on_result_blob(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Store the results that a blob completes, and confirm those of this node's jobs directly.
 
         A result and everything that follows from it are then persisted in one commit.
         """
         delivered: list[Effect] = []
-        for effect in effects:
-            if isinstance(effect, PayloadOffered) and effect.destination == self._me:
-                delivered += self._on_message(self._me, effect.payload, 0, now)
+        for effect in self.sink.on_blob_stored(cid, now):
+            if type(effect) is PayloadOffered and effect.destination == self._me:
+                delivered += self._on_message(
+                    self._me, protocols.JOB.decode(effect.payload), 0, now
+                )
             else:
                 delivered.append(effect)
         return delivered
@@ -617,8 +688,6 @@ class Scheduler:
     # --- messages -------------------------------------------------------------------------------
 
     def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
-        if arrived.port == JOB_PORT:
-            return self._on_message(arrived.source, arrived.payload, arrived.behind_ns, now)
         if arrived.port == CHILD_PORT and self.host:
             try:
                 message = protocols.CHILD.decode(arrived.payload)
@@ -629,27 +698,33 @@ class Scheduler:
             return self.host.on_message(arrived.source, message, now)
         return self.replicator.on_message(arrived, now) if arrived.port == GUARD_PORT else []
 
-    def _on_message(
-        self, source: NodeId, payload: bytes, behind_ns: Duration, now: Instant
-    ) -> list[Effect]:
+    def _on_job_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        source = arrived.source
         try:
-            message = self._in_local_time(source, protocols.JOB.decode(payload), now)
+            message = self._in_local_time(source, protocols.JOB.decode(arrived.payload), now)
         except ProtocolError as error:
             return [refusal(source, error)]
-        if isinstance(message, Finished) and (code := self._receipts.refusal(source, message)):
-            note = Note(code, {"job": message.job, "shard": message.shard, "node": source})
-            return [note, *self.coordinator.on_bad_receipt(source, message, now)]
-        if self.host and isinstance(message, Offer) and message.ends_at <= now:
-            return []  # In a lattice, this node may have left the job's region by now.
-        if isinstance(message, Probe):
-            return self.runner.on_probe(source, message, now, behind_ns)
-        if isinstance(message, ResultReady) and self._is_fetching(source, message):
-            pending = ResultUnavailable(message.job, message.shard, message.epoch, STILL_FETCHING)
-            return [self._messenger.send(source, pending, now)]
+        effects = self._on_message(source, message, arrived.behind_ns, now)
+        return self._conclude(arrived, _SIDES.get(type(message), _Side.BOTH), effects, now)
+
+    def _on_message(
+        self, source: NodeId, message: JobMessage, behind_ns: Duration, now: Instant
+    ) -> list[Effect]:
+        match message:
+            case Finished() if code := self._receipts.refusal(source, message):
+                note = Note(code, {"job": message.job, "shard": message.shard, "node": source})
+                return [note, *self.coordinator.on_bad_receipt(source, message, now)]
+            case Offer() if self.host and message.ends_at <= now:
+                return []  # In a lattice, this node may have left the job's region by now.
+            case Probe():
+                return self.runner.on_probe(source, message, now, behind_ns)
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
 
     def _on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        if self._is_fetching(source, ready):
+            pending = ResultUnavailable(ready.job, ready.shard, ready.epoch, STILL_FETCHING)
+            return [self._messenger.send(source, pending, now)]
         if self.removals.is_late(ready.job, ready.home or source, now):
             return []
         return (self.host or self.sink).on_ready(source, ready, now)

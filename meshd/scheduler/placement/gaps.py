@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from meshd.core import Effect, PayloadOffered
+from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
@@ -80,13 +80,13 @@ class Gaps:
         router = self._router
         return None if router.peers_of(self._me, at) else router.planned_peers(at).until
 
-    def outlast(self, effect: Effect, now: Instant) -> Effect:
+    def outlast(self, effect: PayloadOffered, now: Instant) -> PayloadOffered:
         """Extend the lifetime of a job's packet, so that it waits in custody for its contact.
 
         Its own lifetime then begins when that contact is as late as is tolerated. It is lost if the
         pass is.
         """
-        if not isinstance(effect, PayloadOffered) or effect.port not in _PORTS:
+        if effect.port not in _PORTS:
             return effect
         arrives_at = self.latest_arrival(effect.destination, now)
         if arrives_at is None:

@@ -88,6 +88,11 @@ class BeaconPublisher:
             self._last = beacon
             self._keep_until_end(beacon.forecast)
 
+    def is_rate_limited(self, now: Instant, gap_ns: Duration) -> bool:
+        """Return whether the next beacon is scheduled so soon that no change can advance it."""
+        due = self.publish_at
+        return due is not None and now < due <= self._published_at + gap_ns
+
     def update(
         self,
         current: Beacon,

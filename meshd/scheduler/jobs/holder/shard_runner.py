@@ -77,7 +77,7 @@ from protocols.job import (
 from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import best_platform, image_for, platform_in
-from protocols.record import Beacon, PowerForecast
+from protocols.record import Beacon, Power, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SAVED_MAX = 2
@@ -558,7 +558,10 @@ class ShardRunner:
         return self._start(now)
 
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
-        """Publish the node's current load if a beacon is due. Call this after every event."""
+        """Publish the node's current load if a beacon is due. Call this after every change."""
+        if self.held and self.beacon_publisher.is_rate_limited(now, gap_ns):
+            self.schedule.speed = self._speed_and_power(now)[0]
+            return []
         load = self.current_load(now)
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
         return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
@@ -574,11 +577,9 @@ class ShardRunner:
         """
         if self.admission.is_draining:
             return NO_WORK
-        speed, power = self.supply.reported(now)
+        speed, power = self._speed_and_power(now)
         slots = self.policy.slots
-        if self._replica_slots:  # Shards share the processors with the replicas.
-            speed = max(SPEED_MIN, round(speed * slots / (slots + self._replica_slots), 2))
-        elif not (self.held or self.schedule.stopping):
+        if not (self._replica_slots or self.held or self.schedule.stopping):
             return replace(self._idle, speed=speed, power=power) if power else self._idle
         schedule = self.schedule
         if (schedule.changes, speed) != self._load_of:
@@ -595,6 +596,13 @@ class ShardRunner:
                 preemptible=self._preemption.lowest_priority(),
             )
         return replace(self._load, power=power) if power else self._load
+
+    def _speed_and_power(self, now: Instant) -> tuple[float, Power | None]:
+        speed, power = self.supply.reported(now)
+        if self._replica_slots:  # Shards share the processors with the replicas.
+            slots = self.policy.slots
+            speed = max(SPEED_MIN, round(speed * slots / (slots + self._replica_slots), 2))
+        return speed, power
 
     # --- starting and preempting shards ---------------------------------------------------------
 

@@ -98,7 +98,8 @@ class WorkStealing:
     def review(self, now: Instant) -> list[Effect]:
         """Schedule or run a search for work if a slot is free and another node has a queue.
 
-        Call this after every event. The backoff starts anew when the number of free slots changes.
+        Call this after every change of a load. The backoff starts anew when the number of free
+        slots changes.
         """
         free = self._free_slots(now) if self._loads.queues else 0
         has_changed = free != self._free

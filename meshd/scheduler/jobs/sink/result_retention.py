@@ -76,6 +76,7 @@ class ResultRetention:
         self, retention: Retention, sink: Sink, steady: SteadyClock, sizes: Mapping[Cid, int]
     ) -> None:
         self._retention = retention
+        self.has_limits = bool(retention)
         self._sink = sink
         self._steady = steady
         self._sizes = sizes
@@ -99,7 +100,7 @@ class ResultRetention:
         own = {key: expired_rows.decode(v) for key, v in rows if key.startswith(EXPIRED_ROW)}
         for key in sorted(own, key=lambda key: (own[key].at, key)):
             self._expired[JobId(key.removeprefix(EXPIRED_ROW))] = own[key]
-        if not self._retention:
+        if not self.has_limits:
             return []
         for job in self._sink.by_job:
             self._on_change(job)
@@ -110,14 +111,14 @@ class ResultRetention:
         self._steady_now = self._steady.read(now)
 
     def next_deadline(self) -> Instant | None:
-        if not self._retention:
+        if not self.has_limits:
             return None
         due = map(self._due_at, (self._own, self._foreign))
         times = [at for at in (self._unsettled.next_deadline(), *due) if at is not None]
         return self._steady.mission_time(max(self._steady_now, min(times))) if times else None
 
     def wake(self, now: Instant) -> list[Effect]:
-        if not self._retention:
+        if not self.has_limits:
             return []
         steady = self._steady_now
         for job in self._unsettled.pop_due(steady):
