@@ -131,6 +131,9 @@ STANDING_CHANGES = Ability(V5)
 TRAFFIC_COUNTS = Ability(V5)
 """The node measures the traffic that a job causes."""
 
+BATCH_RELEASES = Ability(V6)
+"""The node ends all leases that one `Release` lists."""
+
 JOB_RECOVERY = Ability(V6)
 """The node tells a restored node what has become of that node's jobs."""
 

@@ -41,7 +41,7 @@ from protocols.bounds import (
 )
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
-from protocols.receipt import SignedReceipt
+from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
 from protocols.sketch import Sketch
 
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
@@ -430,7 +430,7 @@ JOB_END_CODES = (JOB_ENDED, "cancelled", "deadline")
 """The codes of a `Release` that end all of the holder's leases of that job."""
 
 
-class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
+class Release(LastFieldOptional, frozen=True, tag="release"):
     """The coordinator's notice that a lease has ended, so the holder must stop and drop the shard.
 
     `code` gives the reason, for example that the result was delivered, the job was cancelled or the
@@ -441,6 +441,10 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
     shard: ShardIndex
     epoch: Epoch
     code: Code
+    more: (
+        Annotated[tuple[tuple[ShardIndex, Epoch], ...], Meta(max_length=BATCH_SHARDS_MAX)] | None
+    ) = None
+    """The (shard, epoch) of further leases of the job that end for the same reason, or None."""
 
 
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):

@@ -41,8 +41,8 @@ def offer_before_commit(original):
 
 @mutant("a delivery is reported and not written", Deliveries, "deliver")
 def delivery_not_persisted(original):
-    def delivered(self, job, shard, output, now):
-        return [e for e in original(self, job, shard, output, now) if not isinstance(e, Persist)]
+    def delivered(self, *arguments, **keywords):
+        return [e for e in original(self, *arguments, **keywords) if not isinstance(e, Persist)]
 
     return delivered
 

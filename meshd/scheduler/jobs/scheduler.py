@@ -216,7 +216,7 @@ class Scheduler:
             repairs,
             self.ownership,
         )
-        self.runner = self._new_runner(policy)
+        self.runner = self._new_runner(policy, blobs)
         self._add_sink(blobs, retention)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
@@ -224,6 +224,7 @@ class Scheduler:
         )
         """The part that hosts child jobs, or None outside a lattice."""
         self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, router.pace)
+        self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
         self._handlers = self._message_handlers()
         self.led_elsewhere: dict[JobId, tuple[JobView, NodeId]] = {}
         """The restored jobs that run without this node, each with its leader (see `recovery`)."""
@@ -257,7 +258,7 @@ class Scheduler:
         if blobs:
             blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
 
-    def _new_runner(self, policy: WorkPolicy) -> ShardRunner:
+    def _new_runner(self, policy: WorkPolicy, blobs: Blobs | None) -> ShardRunner:
         router = self._router
         return ShardRunner(
             self._me,
@@ -275,6 +276,7 @@ class Scheduler:
             self.loads.forecast_end,
             lambda node: router.directory.supports(node, abilities.RUN_REPORTS),
             self.holds,
+            blobs.pins if blobs else (),
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:

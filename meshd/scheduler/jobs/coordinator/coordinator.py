@@ -148,8 +148,9 @@ class JobCoordinator:
         self._damage = Damage(me, repairs)
         self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage, holds)
         self._grants = self._leases.grants
+        self.deliveries = self._leases.deliveries
         self._sink_failover = SinkFailover(
-            me, router, self.store, self._leases.deliveries, replicator, is_revoked
+            me, router, self.store, self.deliveries, replicator, is_revoked
         )
         self._constraints = constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
@@ -398,9 +399,10 @@ class JobCoordinator:
                 effects += self._grants.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
                 self._sink_failover.on_result_waiting(job, now)
-                effects += self._leases.deliveries.announce_result(job, lease.shard, now)
-            elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
+                effects += self.deliveries.announce_result(job, lease.shard, now)
+            elif job.shards[lease.shard].phase is Phase.OFFERED:  # It stands for `Accept`.
                 effects += self._grants.on_accept(job, lease.shard, source, now)
+                self._dispatcher.on_accepted(job, now)
             else:
                 effects += self._grants.on_renewal(job, lease, now)
         return persist_first(effects)
@@ -629,8 +631,7 @@ class JobCoordinator:
         for number, sink in sinks_of(rows).items():
             if number > len(job.row.sinks):
                 effects += self._sink_failover.switch_sink(job, sink, now)
-        for shard, row in results_of(rows, job.row).items():
-            effects += self._leases.deliveries.deliver(job, job.shard_of(shard), row, now)
+        effects += self.deliveries.deliver_all(job, results_of(rows, job.row), now)
         ended = end_of(job.row, rows)
         if ended.status is not JobStatus.RUNNING:
             return [*effects, *self._close(job, ended, now)]

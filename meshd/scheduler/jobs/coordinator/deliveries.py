@@ -5,11 +5,14 @@ The holder's side of a publication is in `publications`.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
 from msgspec.structs import replace
 
 from meshd.core import Effect, FilesWanted, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import stages
+from meshd.scheduler.jobs.coordinator.batches import is_tiny
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
@@ -59,6 +62,8 @@ class Deliveries:
         self._files: Messenger[FileMessage] = Messenger(
             me, PacketLabel.PUBLISH_REQUESTS, FILE_PORT, FILE, lifetime_ns
         )
+        self.local_sink: Callable[[NodeId, ResultReady, Instant], list[Effect]] | None = None
+        """The handler of this node's own sink, which takes tiny results without a packet."""
 
     def announce_result(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
         """Extend a finished shard's lease, and announce its result to the sink if that is due."""
@@ -106,8 +111,13 @@ class Deliveries:
             user=job.row.user,
             is_listing=bool(job.row.spec.publish) or None,
         )
+        return self._send(job, ready, now)
+
+    def _send(self, job: ActiveJob, ready: ResultReady, now: Instant) -> list[Effect]:
+        if self.local_sink and job.sink == self._me and is_tiny(job):
+            return self.local_sink(self._me, ready, now)
         sent = self._grants.messenger.send(job.sink, ready, now)
-        job.on_sent(sent.packet, number)
+        job.on_sent(sent.packet, ready.shard)
         return [sent]
 
     def _request_publication(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
@@ -149,12 +159,33 @@ class Deliveries:
         """
         if not self._router.directory.supports(job.sink, abilities.RESULT_PROGRESS):
             return None
-        is_traceable = job.row.retry_of in (None, parse_id(job.name).first)
+        is_traceable = job.row.retry_of is None or job.row.retry_of == parse_id(job.name).first
         return job.stored if job.stored and is_traceable else None
 
-    def deliver(self, job: ActiveJob, shard: int, result: ShardRow, now: Instant) -> list[Effect]:
-        """Mark a shard as delivered to the sink, and release the leases that are no
-        longer needed.
+    def deliver_all(
+        self, job: ActiveJob, results: Mapping[int, ShardRow], now: Instant
+    ) -> list[Effect]:
+        """Deliver the results of one commit. The tiny shards of a holder share their `Release`."""
+        is_batch = is_tiny(job)
+        releases = self._grants.release_batch(job, results, now) if is_batch else []
+        effects: list[Effect] = []
+        for number, result in results.items():
+            effects += self.deliver(job, job.shard_of(number), result, now, is_released=is_batch)
+        return effects + releases
+
+    def deliver(
+        self,
+        job: ActiveJob,
+        shard: int,
+        result: ShardRow,
+        now: Instant,
+        *,
+        is_released: bool = False,
+    ) -> list[Effect]:
+        """Mark a shard as delivered to the sink, and release the leases that are no longer needed.
+
+        Args:
+            is_released: Whether the caller has released those leases already.
         """
         if job.shards[shard].phase is Phase.DELIVERED:
             return []
@@ -163,7 +194,7 @@ class Deliveries:
         backups = [i for i in rows if job.is_backup(i) and job.producer_of(job.shard_of(i)) == i]
         effects: list[Effect] = []
         for number in rows:
-            effects += self._grants.release(job, number, "delivered", now)
+            effects += [] if is_released else self._grants.release(job, number, "delivered", now)
             self._checkpoints.drop(job, number)
             job.put(number, job.shards[number].to(Phase.DELIVERED))
         for number in backups:

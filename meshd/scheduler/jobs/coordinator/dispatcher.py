@@ -122,21 +122,26 @@ class ShardDispatcher:
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
     ) -> list[Effect]:
         """Speed up further offers once all pending offers are accepted or a batch is finished."""
-        if isinstance(report, Decline):
-            self._waits.charge(job, report.shard, now, is_refund=True)
-        if self._batcher is None or not job.waiting or not job.running:
-            return []
-        if is_tiny(job):
-            if isinstance(report, Finished) and report.code == "ok" and now >= job.claims.until:
-                job.on_placeable()
-                job.place_by(now + NEXT_OFFERS_NS)
-                return self._offer_batches(job, self._batcher.refill(job, node, now), now)
-        elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
-            # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
-            is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
-            if is_long and not job.unplaceable_count:
-                job.place_by(now)
+        match report:
+            case Decline():
+                self._waits.charge(job, report.shard, now, is_refund=True)
+            case Accept():
+                self.on_accepted(job, now)
+            case Finished(code="ok") if self._batcher and job.waiting and job.running:
+                if is_tiny(job) and now >= job.claims.until:
+                    job.on_placeable()
+                    job.place_by(now + NEXT_OFFERS_NS)
+                    return self._offer_batches(job, self._batcher.refill(job, node, now), now)
         return []
+
+    def on_accepted(self, job: ActiveJob, now: Instant) -> None:
+        """Bring a job's next round of auctions forward if all of its offers have been accepted."""
+        if job.count[Phase.OFFERED] or not (self._batcher and job.waiting and job.place_at):
+            return
+        # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
+        is_long = now > job.row.submitted_at + NEXT_OFFERS_NS and not is_tiny(job)
+        if is_long and job.running and not job.unplaceable_count:
+            job.place_by(now)
 
     def _offer_batches(
         self, job: ActiveJob, batches: Iterable[tuple[NodeId, list[int]]], now: Instant

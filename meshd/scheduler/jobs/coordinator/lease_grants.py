@@ -11,6 +11,7 @@ next holder has finished, it gets the shard back under a further epoch.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -62,6 +63,7 @@ from protocols.job import (
     Release,
 )
 from protocols.packet_labels import PacketLabel
+from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import Duration, Instant, JobId, NodeId
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
@@ -569,10 +571,34 @@ class LeaseGrants:
         row = job.shards[shard]
         if row.holder is None or job.split is not None:  # A child job is ended as a whole.
             return []
-        self._loads.on_ended(row.holder, (job.name, shard))
-        job.claims.on_released(shard, row.holder)
         sent = self.messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
-        return [sent, *self.tell_rule(job, shard, code, now)]
+        return [sent, *self._end_lease(job, shard, row.holder, code, now)]
+
+    def release_batch(self, job: ActiveJob, shards: Iterable[int], now: Instant) -> list[Effect]:
+        """Release shards that are about to be marked as delivered, in few messages per holder."""
+        effects: list[Effect] = []
+        by_holder: dict[NodeId, list[tuple[int, int]]] = {}
+        for shard in shards if job.split is None else ():
+            row = job.shards[shard]
+            if row.holder is not None and row.phase is not Phase.DELIVERED:
+                effects += self._end_lease(job, shard, row.holder, "delivered", now)
+                by_holder.setdefault(row.holder, []).append((shard, row.epoch))
+        for holder, leases in by_holder.items():
+            is_able = self._router.directory.supports(holder, abilities.BATCH_RELEASES)
+            size = BATCH_SHARDS_MAX if is_able else 1
+            for at in range(0, len(leases), size):
+                first, *more = leases[at : at + size]
+                release = Release(job.name, *first, "delivered", tuple(more) or None)
+                effects.append(self.messenger.send(holder, release, now))
+        return effects
+
+    def _end_lease(
+        self, job: ActiveJob, shard: int, holder: NodeId, code: str, now: Instant
+    ) -> list[Effect]:
+        """Record that a shard's holder is being sent a `Release`."""
+        self._loads.on_ended(holder, (job.name, shard))
+        job.claims.on_released(shard, holder)
+        return self.tell_rule(job, shard, code, now)
 
     def tell_rule(
         self, job: ActiveJob, shard: int, code: str, now: Instant, run_ns: Duration = 0

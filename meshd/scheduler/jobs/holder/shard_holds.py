@@ -2,28 +2,40 @@
 
 from __future__ import annotations
 
-from meshd.core import OwnerKind
+from collections.abc import Container
+
+from meshd.core import BlobWanted, OwnerKind
 from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, RunState
 from meshd.scheduler.jobs.receipts import ReceiptSigner
-from protocols.types import Cid
+from protocols.types import Cid, NodeId
 
 
 class ShardHolds:
     """Holds each shard's blobs under its lease, and keeps it from the queue until all have come."""
 
-    def __init__(self, holds: Holds, receipts: ReceiptSigner | None) -> None:
+    def __init__(
+        self, holds: Holds, receipts: ReceiptSigner | None, stored: Container[Cid] = ()
+    ) -> None:
+        self._stored = stored
         self._holds = holds
         self._receipts = receipts
         self._fetching: dict[Lease, HeldShard] = {}
         """The shards that have not yet received all of their inputs."""
 
-    def add(self, shard: HeldShard) -> None:
-        """Hold the blobs of a newly accepted shard, and await them."""
-        lease = shard.lease
-        shard.missing = tuple(dict(shard.blobs))
-        self._fetching[lease] = shard
-        self._holds.declare(OwnerKind.SHARD, lease, shard.missing)
+    def add(self, shard: HeldShard, me: NodeId, *, is_in_batch: bool) -> list[BlobWanted]:
+        """Hold the blobs of a newly accepted shard, and return the requests for those it awaits.
+
+        A shard of a batch does not ask again for a stored blob that another shard holds.
+        """
+        wanted = [blob for blob in shard.blobs if not (is_in_batch and self._is_shared(blob[0]))]
+        shard.missing = tuple(dict(wanted))
+        self._fetching[shard.lease] = shard
+        self._holds.declare(OwnerKind.SHARD, shard.lease, dict(shard.blobs))
+        return shard.requests(wanted, me) if wanted else []
+
+    def _is_shared(self, cid: Cid) -> bool:
+        return cid in self._stored and OwnerKind.SHARD in self._holds.owners.get(cid, ())
 
     def update(self, shard: HeldShard) -> None:
         """Hold a shard's present inputs, checkpoints and outputs, and nothing else."""

@@ -1,4 +1,4 @@
-"""A holder's reports to coordinators: the logs, checkpoints and ends of shards."""
+"""A holder's reports to coordinators: the acceptances, logs, checkpoints and ends of shards."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from msgspec.structs import replace
 from meshd.core import Effect, ShardFinished
 from meshd.network.blobs.server import pushed_bytes_max
 from meshd.routing.route_rates import RouteRates
-from meshd.scheduler.jobs.holder.held_shard import HeldShard
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.power.supply import Usage
-from protocols.job import CheckpointSaved, Finished, LogOutput
+from protocols.job import CheckpointSaved, Finished, Leased, LogOutput, Renew
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
-from protocols.types import Instant, NodeId
+from protocols.types import MILLISECOND, Instant, NodeId
+
+ACCEPT_DELAY_NS = 10 * MILLISECOND
+"""Time for which the acceptance of a tiny shard waits for the other offers of its batch."""
 
 
 class ShardReports:
@@ -47,7 +50,35 @@ class ShardReports:
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
         self.due_at: Instant | None = None
-        """Time at which `flush` must be called, or None if no report waits."""
+        """Time at which the ended shards are reported, or None if no report waits."""
+        self._unconfirmed: dict[Lease, NodeId] = {}
+        """The accepted shards whose coordinators have not been told yet, with those nodes."""
+        self.accept_at: Instant | None = None
+        """Time at which they are told, or None if no acceptance waits."""
+
+    def accept_later(self, shard: HeldShard, now: Instant) -> list[Effect]:
+        """Accept a shard together with the rest of its batch, like TCP's delayed acknowledgement.
+
+        One `Renew` stands for their `Accept` messages, and precedes any report on them.
+        """
+        self._unconfirmed[shard.lease] = shard.scheduler
+        self.accept_at = self.accept_at or now + ACCEPT_DELAY_NS
+        return self._confirm(now) if len(self._unconfirmed) >= BATCH_SHARDS_MAX else []
+
+    def _confirm(self, now: Instant) -> list[Effect]:
+        """Send the acceptances that wait."""
+        leases: dict[NodeId, list[Leased]] = {}
+        for lease, node in self._unconfirmed.items():
+            leases.setdefault(node, []).append(Leased(*lease))
+        self._unconfirmed = {}
+        self.accept_at = None
+        return [self._messenger.send(node, Renew(tuple(own)), now) for node, own in leases.items()]
+
+    def wake(self, now: Instant) -> list[Effect]:
+        """Send the acceptances and the reports that are due."""
+        if self.due_at is not None and self.due_at <= now:
+            return self.flush(now)
+        return self._confirm(now) if self.accept_at is not None and self.accept_at <= now else []
 
     def progress(
         self, shard: HeldShard, report: LogOutput | CheckpointSaved, now: Instant
@@ -57,7 +88,8 @@ class ShardReports:
             shard.withhold(report)
             return []
         reports = (*shard.take_withheld(), report)
-        return [self._messenger.send(shard.scheduler, each, now) for each in reports]
+        accepted = self._confirm(now)
+        return [*accepted, *(self._messenger.send(shard.scheduler, each, now) for each in reports)]
 
     def finish(
         self,
@@ -102,6 +134,7 @@ class ShardReports:
 
     def discard(self, shard: HeldShard) -> None:
         """Drop the pending report of a shard that the node no longer holds."""
+        self._unconfirmed.pop(shard.lease, None)
         self._unreported = [entry for entry in self._unreported if entry[0] is not shard]
 
     def flush(self, now: Instant) -> list[Effect]:
@@ -111,7 +144,7 @@ class ShardReports:
         self.due_at = None
         receipts = [receipt for _, receipt, _ in ended if receipt is not None]
         signed = iter(self._receipts.sign(receipts) if receipts and self._receipts else ())
-        effects: list[Effect] = []
+        effects = self._confirm(now) if self._unconfirmed else []
         for shard, receipt, data in ended:
             assert shard.finished is not None
             shard.finished = replace(shard.finished, receipt=receipt and next(signed))

@@ -10,8 +10,8 @@ informs the coordinators. Worker processes are controlled through the effects `R
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from operator import attrgetter
+from collections.abc import Callable, Container, Iterable, Sequence
+from operator import attrgetter, itemgetter
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -46,7 +46,7 @@ from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
-from meshd.scheduler.jobs.timing import earliest
+from meshd.scheduler.jobs.timing import BATCH_NS, earliest
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -78,7 +78,7 @@ from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import best_platform, image_for, platform_in
 from protocols.record import Beacon, Power, PowerForecast
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
@@ -110,6 +110,7 @@ class ShardRunner:
         features: Returns the features that this node advertises, which name its platforms.
         forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
         is_v5: Returns whether a coordinator understands the messages that release 0.5.0 added.
+        stored: A live view of the blobs that are completely stored.
     """
 
     def __init__(
@@ -129,13 +130,14 @@ class ShardRunner:
         forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
         is_v5: Callable[[NodeId], bool] = lambda node: False,
         holds: Holds | None = None,
+        stored: Container[Cid] = (),
     ) -> None:
         self._is_v5 = is_v5
         self._forecast_end = forecast_end
         self._features = features
         self._outages = outages or Outages(me)
         self.holds = holds or Holds()
-        self._blobs = ShardHolds(self.holds, receipts)
+        self._blobs = ShardHolds(self.holds, receipts, stored)
         self._me = me
         self.policy = policy
         self.supply = supply or Mains()
@@ -172,6 +174,7 @@ class ShardRunner:
             self.beacon_publisher.publish_at,
             self.renewals.due_at,
             self._reports.due_at,
+            self._reports.accept_at,
             self.schedule.look_at,
             self.supply.next_deadline(),
         )
@@ -229,12 +232,11 @@ class ShardRunner:
         node hands back a queued shard if the offer outranks it.
         """
         lease = (offer.job, offer.shard, offer.epoch)
-        accept = self._messenger.send(scheduler, Accept(*lease), now)
         known = self.held.get(lease)
         if known is not None and known.scheduler != scheduler:
             return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
         if known is not None:
-            return [accept]
+            return [self._messenger.send(scheduler, Accept(*lease), now)]
         if adoption := self._adoption_for(scheduler, offer, now):
             return self._on_adopt(scheduler, adoption, now)
         expected_ns = expected_run_ns(offer)
@@ -251,20 +253,26 @@ class ShardRunner:
         if begins is None or _is_powered_too_late(offer, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
+        is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
         shard = self._hold(scheduler, _with_own_wheels(offer, self._features), task, now)
-        effects: list[Effect] = [*shard.requests(shard.blobs, self._me)]
+        effects: list[Effect] = [*self._blobs.add(shard, self._me, is_in_batch=is_in_batch)]
         if displaced is not None:
             effects += self._hand_back(displaced, DISPLACED, now)
         if displaced is not None or not shard.missing:
             effects += self._start(now)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
-        return [*effects, accept]
+        if is_in_batch and offer.sink and offer.waits_ns is None and self._is_v5(scheduler):
+            return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
+        return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
+
+    def _has_queued(self, job: JobId) -> bool:
+        """Return whether a shard of this job waits here for its inputs or for a slot."""
+        return job in map(itemgetter(0), self.schedule.view()[1])
 
     def _hold(self, scheduler: NodeId, offer: Offer, task: SlotTask, now: Instant) -> HeldShard:
         """Record an accepted shard, and queue its task."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        self._blobs.add(shard)
         if offer.state is not None and self._is_v5(scheduler):
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
@@ -322,25 +330,31 @@ class ShardRunner:
         return self._start(now) if self.schedule.waiting else []
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
-        """Stop and discard a shard whose lease has ended, and start queued work in its place.
+        """Stop and discard the shards whose leases have ended, and start queued work instead.
 
         If the whole job has ended, its other shards go too. They would otherwise start in the freed
         slot, one after another, until their own releases arrive.
         """
-        lease = (release.job, release.shard, release.epoch)
+        held = len(self.held)
+        effects: list[Effect] = []
+        for shard, epoch in ((release.shard, release.epoch), *(release.more or ())):
+            effects += self._release(scheduler, (release.job, shard, epoch), release.code, now)
+        return effects + self._start(now) if len(self.held) < held else []
+
+    def _release(self, scheduler: NodeId, lease: Lease, code: str, now: Instant) -> list[Effect]:
         shard = self.held.get(lease)
         if shard is None or not shard.is_led_by(scheduler):
             return []
-        if release.code == "unknown-job" and scheduler != shard.scheduler:
+        if code == "unknown-job" and scheduler != shard.scheduler:
             return []  # That node is no longer a guardian of the job.
         ended = [lease]
-        if release.code in JOB_END_CODES:
+        if code in JOB_END_CODES:
             ended += [
                 other
                 for other, each in self.held.items()
-                if other != lease and other[0] == release.job and each.is_led_by(scheduler)
+                if other != lease and other[0] == lease[0] and each.is_led_by(scheduler)
             ]
-        return [*(effect for each in ended for effect in self._drop(each, now)), *self._start(now)]
+        return [effect for each in ended for effect in self._drop(each, now)]
 
     # --- coordinator failover -------------------------------------------------------------------
 
@@ -480,8 +494,7 @@ class ShardRunner:
 
     def wake(self, now: Instant) -> list[Effect]:
         """Handle due timers: batched reports, renewals, job deadlines, power and reserved slots."""
-        report_at = self._reports.due_at
-        effects = self._reports.flush(now) if report_at is not None and report_at <= now else []
+        effects = self._reports.wake(now)
         if self.renewals.due_at is not None and self.renewals.due_at <= now:
             effects += self._renew(now)
         # Drop shards past their job's deadline: the release may be lost or unable to reach us.
@@ -685,7 +698,7 @@ class ShardRunner:
         self.schedule.end(shard.lease)
         self._overdue.cancel(shard.lease)
         usage = self.supply.end(shard.run, now)
-        has_more = any(job == shard.offer.job for job, _, _ in self.schedule.view()[1])
+        has_more = self._has_queued(shard.offer.job)
         return self._reports.finish(shard, event, usage, now, has_more=has_more)
 
     def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
