@@ -219,12 +219,8 @@ class Scheduler:
         self.runner = self._new_runner(policy, blobs)
         self._add_sink(blobs, retention)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
-        self.host = zones and ChildHost(
-            me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
-        )
-        """The part that hosts child jobs, or None outside a lattice."""
+        self._add_host(zones)
         self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, router.pace)
-        self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
         self._handlers = self._message_handlers()
         self.led_elsewhere: dict[JobId, tuple[JobView, NodeId]] = {}
         """The restored jobs that run without this node, each with its leader (see `recovery`)."""
@@ -257,6 +253,14 @@ class Scheduler:
         }
         if blobs:
             blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
+
+    def _add_host(self, zones: ZoneDirectory | None) -> None:
+        """Create the host of child jobs, or else connect the coordinator directly to the sink."""
+        self.host = zones and ChildHost(
+            self._me, self.coordinator, self.sink, self.runner.child_refusal, self._router.pace
+        )
+        """The part that hosts child jobs, or None outside a lattice."""
+        self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
     def _new_runner(self, policy: WorkPolicy, blobs: Blobs | None) -> ShardRunner:
         router = self._router

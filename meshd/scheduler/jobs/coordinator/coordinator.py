@@ -10,7 +10,7 @@ the end of the job take effect only once a quorum has stored them (`apply_replic
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from random import Random
 
 from msgspec.structs import replace
@@ -36,6 +36,7 @@ from meshd.scheduler.jobs import attempts
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.backups import Backups
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher
+from meshd.scheduler.jobs.coordinator.deliveries import Deliveries, mark_delivered
 from meshd.scheduler.jobs.coordinator.dispatcher import BATCHED, ShardDispatcher
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.job_log import JobLog
@@ -148,7 +149,6 @@ class JobCoordinator:
         self._damage = Damage(me, repairs)
         self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage, holds)
         self._grants = self._leases.grants
-        self.deliveries = self._leases.deliveries
         self._sink_failover = SinkFailover(
             me, router, self.store, self.deliveries, replicator, is_revoked
         )
@@ -174,6 +174,10 @@ class JobCoordinator:
             else Splitter(me, router, self.store, self._leases, replicator, zones, scout, rng)
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
+
+    @property
+    def deliveries(self) -> Deliveries:
+        return self._leases.deliveries
 
     def view(self) -> tuple[JobView, ...]:
         """Return a snapshot of every job that this node coordinates, including ended jobs."""
@@ -280,7 +284,7 @@ class JobCoordinator:
         job = self.store.add(
             name, replace(row, ahead_ns=self.store.steady.ahead_ns or None), shards
         )
-        _mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
+        mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
         delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
         effects += [self.store.keep_shard(job, number) for number in delivered]
         return [*effects, *self._start(job, now)]
@@ -654,7 +658,7 @@ class JobCoordinator:
         self._grants.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         self._sink_failover.review(job, now)
-        _mark_delivered(job, results_of(event.rows, row))
+        mark_delivered(job, results_of(event.rows, row))
         effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
         effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
         return (
@@ -767,14 +771,6 @@ class JobCoordinator:
         self.queue.remove(job, now)
         self._release_blobs(job)
         return [*effects, *self._end_children(job, now)]
-
-
-def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
-    """Mark the rows as delivered that these results, which the sink already has, make needless."""
-    for shard in map(job.shard_of, results):  # A group's first rows include verification copies.
-        for other in stages.releasable_rows(job, shard):
-            if job.shards[other].phase is not Phase.DELIVERED:
-                job.put(other, job.shards[other].to(Phase.DELIVERED))
 
 
 def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:

@@ -5,7 +5,7 @@ The holder's side of a publication is in `publications`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -212,6 +212,14 @@ class Deliveries:
         job.put(shard, own)
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
+
+
+def mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
+    """Mark the rows as delivered that these results, which the sink already has, make needless."""
+    for shard in map(job.shard_of, results):  # A group's first rows include verification copies.
+        for other in stages.releasable_rows(job, shard):
+            if job.shards[other].phase is not Phase.DELIVERED:
+                job.put(other, job.shards[other].to(Phase.DELIVERED))
 
 
 def _credit_backup(job: ActiveJob, number: int) -> None:

@@ -157,12 +157,18 @@ class ShardRunner:
         self._reports = ShardReports(
             me, self._messenger, self.renewals, receipts, rates, accepts_batches
         )
+        self._start_idle()
+
+    def _start_idle(self) -> None:
+        """Set up the node's load and its beacons."""
         self._replica_slots = 0.0
         """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
         self.beacon_publisher = BeaconPublisher()
-        self._idle = self._load = policy.idle
+        self._idle = self._load = self.policy.idle
         self._load_of = (0, 1.0)
-        """The (schedule change count, speed) for which the cached `_load` was computed."""
+        """The (schedule change count, speed) at the latest change of the load."""
+        self._changed_at: Instant | None = None
+        """The time of that change, or None if the cached `_load` includes it."""
 
     def view(self) -> tuple[tuple[Lease, HeldShard], ...]:
         return tuple((lease, self.held[lease]) for lease in sorted(self.held))
@@ -573,7 +579,7 @@ class ShardRunner:
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every change."""
         if self.held and self.beacon_publisher.is_rate_limited(now, gap_ns):
-            self.schedule.speed = self._speed_and_power(now)[0]
+            self._note_change(self._speed_and_power(now)[0], now)
             return []
         load = self.current_load(now)
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
@@ -595,20 +601,27 @@ class ShardRunner:
         if not (self._replica_slots or self.held or self.schedule.stopping):
             return replace(self._idle, speed=speed, power=power) if power else self._idle
         schedule = self.schedule
-        if (schedule.changes, speed) != self._load_of:
-            self._load_of = (schedule.changes, speed)
-            schedule.speed = speed
+        self._note_change(speed, now)
+        if (changed_at := self._changed_at) is not None:
+            self._changed_at = None
             self._load = Beacon(
                 slots=slots,
                 running=min(slots, schedule.running + round(self._replica_slots)),
                 queued=schedule.waiting,
-                wait_ns=schedule.wait_ns(now),
+                wait_ns=schedule.wait_ns(changed_at),
                 speed=speed,
                 kinds=self._idle.kinds,
                 priorities=_priorities_of(schedule.view()[1].values()),
                 preemptible=self._preemption.lowest_priority(),
             )
         return replace(self._load, power=power) if power else self._load
+
+    def _note_change(self, speed: float, now: Instant) -> None:
+        """Mark the cached load as stale if the queue or the speed has changed."""
+        if (self.schedule.changes, speed) != self._load_of:
+            self._load_of = (self.schedule.changes, speed)
+            self.schedule.speed = speed
+            self._changed_at = now
 
     def _speed_and_power(self, now: Instant) -> tuple[float, Power | None]:
         speed, power = self.supply.reported(now)
