@@ -17,7 +17,7 @@ class Timers(Generic[Key]):
     def __init__(self) -> None:
         self._live: dict[Key, tuple[Instant, int, Key]] = {}
         self._heap: list[tuple[Instant, int, Key]] = []
-        """The live entries, and replaced ones that have not reached the top yet."""
+        """The live entries, and replaced ones below the top, which is always live."""
         self._serial = 0
 
     def __len__(self) -> int:
@@ -32,36 +32,36 @@ class Timers(Generic[Key]):
 
     def set(self, key: Key, at: Instant | None) -> None:
         """Replace the deadline of a key. None cancels its timer."""
+        before = self._live.get(key)
+        if at == (None if before is None else before[0]):
+            return
         if at is None:
-            self._live.pop(key, None)
+            del self._live[key]
+        else:
+            self._serial += 1
+            entry = self._live[key] = (at, self._serial, key)
+            heapq.heappush(self._heap, entry)
+        if before is None:
             return
-        entry = self._live.get(key)
-        if entry is not None and entry[0] == at:
-            return
-        self._serial += 1
-        entry = (at, self._serial, key)
-        self._live[key] = entry
-        heapq.heappush(self._heap, entry)
-        if len(self._heap) > 2 * len(self._live) + 16:
+        heap = self._heap
+        while heap and self._live.get(heap[0][2]) is not heap[0]:
+            heapq.heappop(heap)
+        if len(heap) > 2 * len(self._live) + 16:
             self._heap = sorted(self._live.values())
 
     def next_deadline(self) -> Instant | None:
         """Return the earliest deadline, or None if no timer is set."""
-        heap = self._heap
-        while heap and self._live.get(heap[0][2]) is not heap[0]:
-            heapq.heappop(heap)
-        return heap[0][0] if heap else None
+        return self._heap[0][0] if self._heap else None
 
     def pop_due(self, now: Instant) -> list[Key]:
         """Remove the timers whose deadline is `now` or earlier, and return their keys in order."""
         due = []
-        while (at := self.next_deadline()) is not None and at <= now:
+        while self._heap and self._heap[0][0] <= now:
             due.append(self.pop())
         return due
 
     def pop(self) -> Key:
         """Remove the earliest timer, whether or not it is due, and return its key."""
-        self.next_deadline()
-        key = heapq.heappop(self._heap)[2]
-        del self._live[key]
+        key = self._heap[0][2]
+        self.set(key, None)
         return key

@@ -11,6 +11,9 @@ Row: TypeAlias = tuple[str, bytes | None]
 
 E = TypeVar("E")
 
+_UNDELAYED = frozenset((RunShard, StopShard, ReadBlob))
+"""The types of the effects that never wait for a commit."""
+
 
 def split_commit(effects: list[E]) -> tuple[list[Row], list[E]]:
     """Split the effects of one event into the rows to commit and the effects to perform afterwards.
@@ -29,6 +32,7 @@ def worker_orders_first(effects: list[E]) -> list[E]:
     `StopShard` of a later event could overtake a `RunShard` that is waiting for a commit.
     `ReadBlob` moves because sending a piece of a blob does not acknowledge any stored state.
     """
-    return sorted(
-        effects, key=lambda effect: not isinstance(effect, RunShard | StopShard | ReadBlob)
-    )
+    first = [effect for effect in effects if type(effect) in _UNDELAYED]
+    if not first:
+        return effects
+    return first + [effect for effect in effects if type(effect) not in _UNDELAYED]

@@ -76,7 +76,7 @@ class ClockOffsets:
     def learn(self, node: NodeId, ahead_ns: Duration) -> None:
         """Replace the offset of a node's clock with a newer measurement."""
         self._ahead_ns.pop(node, None)
-        if ahead_ns := correction_ns(ahead_ns):
+        if ahead_ns and (ahead_ns := correction_ns(ahead_ns)):
             self._ahead_ns[node] = ahead_ns
             if len(self._ahead_ns) > OFFSETS_MAX:
                 del self._ahead_ns[next(iter(self._ahead_ns))]

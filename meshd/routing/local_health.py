@@ -55,6 +55,11 @@ class LocalHealth:
     def __init__(self) -> None:
         self._late_ns: Duration = 0
         self._answered_ns: Duration = 0
+        self.slack_ns: Duration = 0
+        """Extra one-way delay, beyond light time, to allow for a message to any node.
+
+        It is 0 on a healthy node and at most 32 s.
+        """
         self.stalled_at: Instant = 0
         """The end of the latest pause of this node, or the latest forward step of its clock.
 
@@ -75,22 +80,21 @@ class LocalHealth:
         """
         self._answered_ns -= self._answered_ns // (WAKES * WAKES)
         self._late_ns += (min(late_ns, LATE_MAX_NS) - self._late_ns) // WAKES
+        self._update_slack()
 
     def on_late_answer(self, late_ns: Duration) -> None:
         """Record that a neighbour acknowledged a packet `late_ns` later than light time explains.
 
         A busy event loop serves timers first, so timers alone do not show how long messages wait.
         """
+        if late_ns <= PROMPT_NS and not self._answered_ns:
+            return
         late_ns = min(max(0, late_ns - PROMPT_NS), ANSWER_MAX_NS)
         self._answered_ns += (late_ns - self._answered_ns) // WAKES
+        self._update_slack()
 
-    @property
-    def slack_ns(self) -> Duration:
-        """Extra one-way delay, beyond light time, to allow for a message to any node.
-
-        It is 0 on a healthy node and at most 32 s.
-        """
-        return max(TURNS * self._late_ns, HOPS * self._answered_ns)
+    def _update_slack(self) -> None:
+        self.slack_ns = max(TURNS * self._late_ns, HOPS * self._answered_ns)
 
     @property
     def near_ns(self) -> Duration:
@@ -102,4 +106,5 @@ class LocalHealth:
 
         The delay is `wait_ns` on a healthy node, and grows up to `most_ns` on an overloaded one.
         """
-        return max(wait_ns, min(YIELD * self.slack_ns, most_ns))
+        scaled_ns = YIELD * self.slack_ns
+        return wait_ns if scaled_ns <= wait_ns else max(wait_ns, min(scaled_ns, most_ns))

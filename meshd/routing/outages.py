@@ -246,11 +246,15 @@ class Outages:
 
         The time is in the past while the node is out.
         """
+        if not self.may_stop(node):
+            return None
         outages = self._stops_within(node, now, 1 << 62, self._margin_ns)
         return min((each.begin - self._work_lead_ns for each in outages), default=None)
 
     def obstacle(self, node: NodeId, start: Instant, run_ns: Duration) -> PlannedOutage | None:
         """Return the first outage that a shard with this start and expected run time could meet."""
+        if not self.may_stop(node):
+            return None
         before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
         return min(self._stops_within(node, start, before_ns, self._margin_ns), default=None)
 

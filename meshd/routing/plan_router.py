@@ -134,9 +134,12 @@ class PlanRouter(Router):
     def next_hop(
         self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
     ) -> NextHop | None:
-        vertex = self.node_index.vertex.get(destination)
+        index = self.node_index
+        vertex = index.vertex.get(destination)
         if vertex is None:
             return None
+        if self.plan is None:  # Standing links add only their delay, so all sizes share a search.
+            size_bytes = 0
         # All packets of a tick reuse the search for the tick's first departure.
         start = self._cache.departure_time(now, dead)
         hop, arrive = self._cache.route_start(
@@ -150,7 +153,7 @@ class PlanRouter(Router):
             return None
         late = max(0, now - hop.depart)
         return NextHop(
-            self.node_index.node[hop.node],
+            index.node[hop.node],
             hop.depart + late,
             arrive + late,
             hop.arrive - hop.depart,
@@ -253,13 +256,27 @@ class PlanRouter(Router):
         dead: DeadLinks = (),
     ) -> Sequence[ArrivalHop] | None:
         """Return the hops that `predict` reports, between vertices instead of nodes."""
-        a = self.node_index.vertex.get(source)
-        b = self.node_index.vertex.get(destination)
+        vertex = self.node_index.vertex
+        a = vertex.get(source)
+        b = vertex.get(destination)
         if a is None or b is None:
             return None
+        if self.plan is None:
+            return self._standing_path((a, b), at, dead)
         if self.is_ruled(source, destination):
             return ruled_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
         return _fastest_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
+
+    def _standing_path(
+        self, ends: tuple[int, int], at: Instant, dead: DeadLinks
+    ) -> Sequence[ArrivalHop] | None:
+        """Return a path in a mesh without a plan, where one search serves every departure time."""
+        path = self._cache.standing_path(
+            (ends, dead), lambda: _fastest_path(None, ends, 0, self._without(dead))
+        )
+        if path is None:
+            return None
+        return [ArrivalHop(hop.node, at + hop.depart, at + hop.arrive, True) for hop in path]
 
     def transfer_arrival(
         self, source: NodeId, destination: NodeId, at: Instant, size_bytes: int

@@ -6,7 +6,7 @@ from each node to its delay from the root.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, TypeAlias, TypeVar
 
@@ -51,6 +51,7 @@ class RouteCache:
         self._delays: dict[int, Delays] = {}
         self._paths: dict[tuple[int, int, DeadLinks], RouteStart] = {}
         self._departures: dict[DeadLinks, Instant] = {}
+        self._standing: dict[Hashable, Sequence[ArrivalHop] | None] = {}
         self._tick: Instant = 0
 
     def clear(self) -> None:
@@ -58,6 +59,7 @@ class RouteCache:
         self._trees.clear()
         self._delays.clear()
         self._paths.clear()
+        self._standing.clear()
         self._departures.clear()
 
     def advance(self, now: Instant) -> None:
@@ -73,10 +75,9 @@ class RouteCache:
         The first call in a tick sets it to `now`, and later calls return the same instant.
         """
         self.advance(now)
-        start = self._departures.setdefault(dead, now)
-        if len(self._departures) > TREES_MAX:
-            del self._departures[next(iter(self._departures))]
-        return start
+        if dead in self._departures:
+            return self._departures[dead]
+        return _cached(self._departures, dead, lambda: now, TREES_MAX)
 
     def route_start(
         self, key: tuple[int, int, DeadLinks], search: Callable[[], RouteStart]
@@ -87,6 +88,12 @@ class RouteCache:
             key: The destination vertex, the packet's size in bytes, and the dead links to avoid.
         """
         return _cached(self._paths, key, search, PATHS_MAX)
+
+    def standing_path(
+        self, key: Hashable, search: Callable[[], Sequence[ArrivalHop] | None]
+    ) -> Sequence[ArrivalHop] | None:
+        """Return a cached path that does not depend on time, calling `search` on a cache miss."""
+        return _cached(self._standing, key, search, PATHS_MAX)
 
     def tree(self, root: int, search: Callable[[], ArrivalTree]) -> ArrivalTree:
         """Return the cached paths from `root` to all vertices, calling `search` on a cache miss."""

@@ -81,6 +81,16 @@ class RouteRates:
         self._until: Instant = 0
         self._thin_links: Mapping[tuple[NodeId, NodeId], int] = {}
         """The measured rates on which the cached predictions are based."""
+        self._has_thin_links = False
+        self._routes_version = -1
+
+    def has_thin_links(self) -> bool:
+        """Return whether any link of the mesh is thin. If none is, all rates are infinite."""
+        router = self._router
+        if self._routes_version != router.routes_version:
+            self._routes_version = router.routes_version
+            self._has_thin_links = bool(router.thin_links) or self._plans_thin_links()
+        return self._has_thin_links
 
     def to_bps(self, node: NodeId, now: Instant) -> float:
         """Return the rate from this node to another."""
@@ -92,6 +102,8 @@ class RouteRates:
 
     def slowest_bps(self, node: NodeId, now: Instant) -> float:
         """Return the lower of the rates to and from another node."""
+        if not self.has_thin_links():
+            return math.inf
         return min(self.to_bps(node, now), self.from_bps(node, now))
 
     def sending_ns(self, node: NodeId, size_bytes: int, now: Instant, packets: int = 1) -> Duration:
@@ -106,9 +118,9 @@ class RouteRates:
         return transmission_ns(piece_bytes_at(rate_bps), rate_bps) if rate_bps < THIN_BPS else 0
 
     def _rate_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
-        thin_links = self._router.thin_links
-        if not thin_links and not self._plans_thin_links():
+        if not self.has_thin_links():
             return math.inf
+        thin_links = self._router.thin_links
         if not self._until - REUSE_NS <= now < self._until or thin_links != self._thin_links:
             self._thin_links = thin_links
             self._rates_bps = {}

@@ -120,7 +120,7 @@ class Prediction:
         return (self.source, *(hop.node for hop in self.hops))
 
 
-class Routing(NamedTuple):
+class Routing(msgspec.Struct, frozen=True):
     """A router's decision about one packet."""
 
     packet: Packet
@@ -200,6 +200,8 @@ class Router(ABC):
         self._node_index: NodeIndex | None = None
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
+        self.routes_version = 0
+        """A counter that rises with every `RoutesChanged`, for caches outside the router."""
         self.link_load = LinkLoad(self.contact)
         self.blob_holders = BlobHolders()
         self.blob_traffic = BlobTraffic(lambda: self.directory)
@@ -334,6 +336,7 @@ class Router(ABC):
         self._cache.clear()
         self._overlay = None
         self._thin_links = None
+        self.routes_version += 1
         return [RoutesChanged()]
 
     # --- the graph ------------------------------------------------------------------------------
@@ -535,7 +538,7 @@ class Router(ABC):
 
     def measured_byte_times_ns(self, node: NodeId) -> tuple[float, float]:
         """Return the same for a standing link, with 0 for each direction that is not thin."""
-        if node not in self._link_states.standing:
+        if node not in self._link_states.standing or not self.thin_links:
             return 0.0, 0.0
         there_bps = self.thin_links.get((self._me, node), math.inf)
         back_bps = self.thin_links.get((node, self._me), math.inf)

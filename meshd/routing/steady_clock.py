@@ -81,23 +81,20 @@ class SteadyClock:
     `surely_at` for a date that another node has set, or that was stored as mission time.
 
     Attributes:
+        ahead_ns: How far mission time is ahead of this clock: the sum of all jumps.
         save_at: The mission time from which `save` is due after any event.
         stale_at: The mission time from which `save` is due along with another write.
     """
 
     def __init__(self) -> None:
         self._row = ClockRow()
+        self.ahead_ns: Duration = 0
         self._floor: Instant = -NANOSECONDS_MAX
         """The steady time at which the clock waits for a mission time that is slightly behind."""
         self.save_at: Instant = NANOSECONDS_MAX
         self.stale_at: Instant = NANOSECONDS_MAX
 
     # --- queries --------------------------------------------------------------------------------
-
-    @property
-    def ahead_ns(self) -> Duration:
-        """How far mission time is ahead of this clock: the sum of all jumps."""
-        return self._row.ahead_ns
 
     @property
     def unconfirmed_ns(self) -> Duration:
@@ -173,6 +170,7 @@ class SteadyClock:
         if value is None:
             return
         self._row = row = clock_rows.decode(value)
+        self.ahead_ns = row.ahead_ns
         gap_ns = now - row.ahead_ns - row.at
         if 0 <= gap_ns <= DOWNTIME_MAX_NS:
             self._row = replace(row, counted_ns=row.counted_ns + gap_ns)
@@ -213,7 +211,8 @@ class SteadyClock:
         return Persist(CLOCK_ROW, msgspec.msgpack.encode(self._row))
 
     def _jump(self, by_ns: Duration, now: Instant) -> None:
-        self._row = replace(self._row, ahead_ns=self._row.ahead_ns + by_ns, jumped_at=now)
+        self.ahead_ns += by_ns
+        self._row = replace(self._row, ahead_ns=self.ahead_ns, jumped_at=now)
         self._row = replace(self._row, settles_at=self.read(now) + PROBATION_NS)
         self.save_at = now
 

@@ -156,7 +156,8 @@ class Blobs:
             for fetch in self._running.values():  # A step of the clock is no idle time.
                 fetch.until += jump_ns
         effects = self._handle(event, now)
-        self.released.observe(effects, now)
+        if effects:
+            self.released.observe(effects, now)
         return effects + self._schedule(now) if self._queues.changed else effects
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -169,7 +170,9 @@ class Blobs:
                 return self._on_packet_sent(event, now)
             case RoutesChanged():
                 return self._on_routes_changed(now)
-            case BlobOpened() | PieceWritten() | BlobStored() | BlobRejected():
+            case BlobStored(cid=cid, size=size):
+                return self._on_stored(cid, size, now)
+            case BlobOpened() | PieceWritten() | BlobRejected():
                 return self._on_disk_event(event, now)
             case BlobUnwanted() | BlobsHeld() | BlobKept() | HoldsChanged():
                 return self._on_holds(event, now)
@@ -188,6 +191,8 @@ class Blobs:
                 return self._wake(now)
 
     def next_deadline(self) -> Instant | None:
+        if not self._fetches and self._queues.review_at is None:
+            return self.pins.next_deadline()
         running = self._running.values()
         times = [min(p.again_at for p in f.asked.values()) for f in running if f.asked]
         times += [fetch.until for fetch in running]
@@ -415,14 +420,12 @@ class Blobs:
     # --- disk -------------------------------------------------------------------------------------
 
     def _on_disk_event(
-        self, event: BlobOpened | PieceWritten | BlobStored | BlobRejected, now: Instant
+        self, event: BlobOpened | PieceWritten | BlobRejected, now: Instant
     ) -> list[Effect]:
         fetch = self._fetches.get(event.cid)
+        if fetch is None:
+            return []  # the fetch ended while the disk was busy
         match event:
-            case BlobStored(cid=cid, size=size):
-                return self._on_stored(cid, size, now)
-            case _ if fetch is None:
-                return []  # the fetch ended while the disk was busy
             case BlobOpened():
                 return self._on_opened(fetch, event, now)
             case PieceWritten(offset=offset, length=length):
@@ -453,8 +456,9 @@ class Blobs:
         fetch = self._queues.remove(cid)
         self.pins.put(cid, now)
         self.pins.set_size(cid, size)
-        if fetch is not None:
-            self.pins.record_fetch(cid, fetch.source, fetch.byte_hops)
+        if fetch is None:
+            return []
+        self.pins.record_fetch(cid, fetch.source, fetch.byte_hops)
         return self._answer_waiters(cid, now)
 
     # --- requests ---------------------------------------------------------------------------------

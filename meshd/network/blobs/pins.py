@@ -84,7 +84,8 @@ class PinSet:
     def set_size(self, cid: Cid, size: int) -> None:
         """Record the size of a stored blob. A size of 0 stands for an unknown one."""
         if size:
-            self._forget_size(cid)
+            if cid in self._sizes:
+                self._forget_size(cid)
             self._sizes[cid] = size
             self.size_bytes += footprint(size)
 
@@ -107,7 +108,9 @@ class PinSet:
 
     def take_byte_hops(self, cid: Cid) -> int:
         """Return and clear the cost of fetching a blob, in bytes times links crossed; 0 if none."""
-        known = self._provenance.get(cid) or _Provenance()
+        if cid not in self._provenance:
+            return 0
+        known = self._provenance[cid]
         byte_hops = known.byte_hops
         known.byte_hops = 0
         return byte_hops
@@ -198,8 +201,9 @@ class PinSet:
     def next_deadline(self) -> Instant | None:
         if self._evictable:
             return self._started_at
-        until = next(iter(self._idle_until.values()), None)
-        return None if until is None else self._steady.mission_time(until)
+        for cid in self._idle_until:
+            return self._steady.mission_time(self._idle_until[cid])
+        return None
 
     def wake(self, now: Instant) -> list[Effect]:
         """Release the blobs whose grace period has ended without anything holding them."""

@@ -73,12 +73,14 @@ class FetchQueues:
 
     def remove(self, cid: Cid) -> BlobFetch | None:
         """Remove a running or queued fetch and return it, or return None if there is none."""
-        fetch = self.fetches.pop(cid, None)
+        if cid not in self.fetches:
+            return None
+        fetch = self.fetches.pop(cid)
         self.running.pop(cid, None)
         self.unwanted.pop(cid, None)
         if cid in self.pushes:
             self.pushes.remove(cid)
-        elif fetch is not None:
+        else:
             self._dequeue(fetch)
         return fetch
 

@@ -12,8 +12,8 @@ overload. Such a parcel is sent as soon as the node's event queue is empty.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from math import inf
 
 import protocols
 from meshd.base.waits import Pace
@@ -110,9 +110,12 @@ class PayloadBatcher:
         self._burst_until: Instant = 0
         self._me = me
         self._local_health = local_health
-        self._pace = pace
+        self._wait_max_ns = pace.stretch(WAIT_MAX_NS)
+        self._expiry_spread_ns = pace.stretch(EXPIRY_SPREAD_NS)
         self._ids = PacketIds(me, PacketLabel.PARCELS)
         self._batches: dict[Lane, _Batch] = {}
+        self.due_at: Instant | None = None
+        """The earliest deadline of any batch, or None if there is no batch."""
         self._free_at: dict[Lane, Instant] = {}
         """Earliest time at which the next packet may be sent, per destination and priority."""
         self._parts: OrderedDict[PacketId, tuple[PartName, ...]] = OrderedDict()
@@ -137,6 +140,8 @@ class PayloadBatcher:
             What to send now: the payload itself, a parcel that it has filled, or an empty list if
                 the payload waits in a batch.
         """
+        if offer.destination == self._me:
+            return [offer]
         lane = offer.destination, offer.priority
         thin_ns = self._thin_wait_ns(offer.destination, now)
         wait_ns = max(self._wait_ns(held_count), thin_ns)
@@ -152,12 +157,15 @@ class PayloadBatcher:
                 self._free_at[lane] = now + wait_ns
                 return [offer]
             self._batches[lane] = _Batch(due)
+            self._update_due_at()
         batch = self._batches[lane]
         batch.offers.append(offer)
         batch.bytes += len(offer.payload)
         batch.expires_at = min(batch.expires_at, now + offer.lifetime_ns)
-        rate_bps = self._rates.to_bps(offer.destination, now) if self._rates else inf
-        full_bytes = bytes_within(FULL_NS, rate_bps, 0, FULL_BYTES)
+        full_bytes = FULL_BYTES
+        if thin_ns and self._rates:  # Any faster route sends `FULL_BYTES` within `FULL_NS`.
+            rate_bps = self._rates.to_bps(offer.destination, now)
+            full_bytes = bytes_within(FULL_NS, rate_bps, 0, FULL_BYTES)
         full = batch.bytes >= full_bytes or len(batch.offers) == PARCEL_PARTS_MAX
         return [self._pack(lane, now)] if full else []
 
@@ -165,10 +173,10 @@ class PayloadBatcher:
         """Return whether sharing its lane's parcel would cut short the life of some payload."""
         batch = self._batches.get(lane)
         apart_ns = 0 if batch is None else abs(now + offer.lifetime_ns - batch.expires_at)
-        return apart_ns > self._pace.stretch(EXPIRY_SPREAD_NS)
+        return apart_ns > self._expiry_spread_ns
 
     def _continues_burst(self, offer: PayloadOffered, now: Instant) -> bool:
-        if offer.priority is not Priority.CONTROL or offer.destination == self._me:
+        if offer.priority is not Priority.CONTROL:
             return False
         if now > self._burst_until:
             self._burst.clear()
@@ -186,16 +194,18 @@ class PayloadBatcher:
         ready = [lane for lane, batch in self._batches.items() if all_of_them or batch.due <= now]
         return [self._pack(lane, now) for lane in ready]
 
-    def next_deadline(self) -> Instant | None:
-        return min(batch.due for batch in self._batches.values()) if self._batches else None
+    def _update_due_at(self) -> None:
+        self.due_at = min((batch.due for batch in self._batches.values()), default=None)
 
     def _wait_ns(self, held_count: int) -> Duration:
-        wait_ns = min(self._local_health.slack_ns // SLACK_SHARE, self._pace.stretch(WAIT_MAX_NS))
-        return wait_ns if wait_ns >= WAIT_MIN_NS else WAIT_MIN_NS * (held_count >= HELD_MANY)
+        wait_ns = self._local_health.slack_ns // SLACK_SHARE
+        if wait_ns < WAIT_MIN_NS:
+            return WAIT_MIN_NS if held_count >= HELD_MANY else 0
+        return min(wait_ns, self._wait_max_ns)
 
     def _thin_wait_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the batching interval that the rates of the route to a node call for, or 0."""
-        if self._rates is None:
+        if self._rates is None or not self._rates.has_thin_links():
             return 0
         there_ns = transmission_ns(INTERVAL_BYTES, self._rates.to_bps(node, now))
         back_ns = transmission_ns(INTERVAL_BACK_BYTES, self._rates.from_bps(node, now))
@@ -206,23 +216,23 @@ class PayloadBatcher:
         return (
             offer.priority is not Priority.INTERACTIVE
             and not offer.durable
-            and offer.destination != self._me
             and len(offer.payload) <= SMALL_BYTES
-            and offer.lifetime_ns > self._pace.stretch(2 * WAIT_MAX_NS)
+            and offer.lifetime_ns > 2 * self._wait_max_ns
         )
 
     def _pack(self, lane: Lane, now: Instant) -> PayloadOffered:
         batch = self._batches.pop(lane)
+        self._update_due_at()
         self._free_at[lane] = now + max(self._wait_ns(0), self._thin_wait_ns(lane[0], now))
         first, *others = batch.offers
         lifetime_ns = batch.expires_at - now
         if not others:
             return replace(first, lifetime_ns=lifetime_ns)
-        parts = tuple(Part(offer.packet, offer.port, offer.payload) for offer in batch.offers)
+        parts = tuple([Part(offer.packet, offer.port, offer.payload) for offer in batch.offers])
         haul_bytes = [offer.haul_bytes for offer in batch.offers if offer.haul_bytes is not None]
         packet = self._ids.next(now)
         packed = self._bulk_parts if first.priority is Priority.BULK else self._parts
-        packed[packet] = tuple((offer.packet, offer.port) for offer in batch.offers)
+        packed[packet] = tuple([(offer.packet, offer.port) for offer in batch.offers])
         if packed is self._parts:
             self._expiries.append((packet, batch.expires_at))
         if len(self._parts) > REMEMBERED_MAX:
@@ -266,23 +276,15 @@ class PayloadBatcher:
         Payloads from a parcel look as if each had arrived in its own packet. A malformed parcel
         yields a note with the decoding error instead.
         """
-        arrived = PayloadArrived(
-            packet=packet.id,
-            source=packet.source,
-            port=packet.port,
-            payload=packet.payload,
-            sent_at=packet.sent_at,
-            hops=tuple(hop.node for hop in packet.hops),
-            arrived=tuple(hop.arrived_at for hop in packet.hops),
-            behind_ns=packet.haul.behind_ns if packet.haul else 0,
-        )
-        if packet.port != PARCEL_PORT:
-            return [arrived]
-        try:
-            parcel = protocols.PARCEL.decode(arrived.payload)
-        except ProtocolError as error:
-            return [refusal(arrived.source, error)]
+        source = packet.source
+        parts: Sequence[Part] = (Part(packet.id, packet.port, packet.payload),)
+        if packet.port == PARCEL_PORT:
+            try:
+                parts = protocols.PARCEL.decode(packet.payload).parts
+            except ProtocolError as error:
+                return [refusal(source, error)]
+        hops, arrived = zip(*[(hop.node, hop.arrived_at) for hop in packet.hops], strict=True)
+        journey = (packet.sent_at, hops, arrived, packet.haul.behind_ns if packet.haul else 0)
         return [
-            replace(arrived, packet=part.packet, port=part.port, payload=part.payload)
-            for part in parcel.parts
+            PayloadArrived(part.packet, source, part.port, part.payload, *journey) for part in parts
         ]

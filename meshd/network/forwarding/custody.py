@@ -152,7 +152,9 @@ class CustodyStore:
     # --- queries ----------------------------------------------------------------------------------
 
     def link(self, node: NodeId) -> LinkLanes:
-        return self.links.get(node) or self.links.setdefault(node, LinkLanes(self._pace))
+        if node not in self.links:
+            self.links[node] = LinkLanes(self._pace)
+        return self.links[node]
 
     def lane(self, node: NodeId, priority: Priority) -> Lane:
         return self.link(node).lanes[priority]

@@ -82,6 +82,8 @@ class _Watch:
     """One-way delay: first from the handshake, then the minimum of recent heartbeat samples."""
     queue_ns: Duration
     """Longest time that a heartbeat and its reply may wait behind other frames."""
+    is_probed: bool = False
+    """Whether a heartbeat has become due since the latest frame."""
     probe_at: Instant = 0
     """Earliest time at which the end that normally only answers heartbeats may send a
     delay probe.
@@ -140,7 +142,9 @@ class FailureDetector:
         watch = self._watches.get(link)
         if watch is not None:
             watch.heard_at = now
-            self._liveness.on_heard(link)
+            if watch.is_probed:
+                watch.is_probed = False
+                self._liveness.on_heard(link)
 
     def on_heartbeat_reply(self, link: LinkId, sent_at: Instant, now: Instant) -> None:
         """Take a delay sample from the reply to a heartbeat that was sent at `sent_at`."""
@@ -190,9 +194,10 @@ class FailureDetector:
         self._count_lateness(now - self._deadline, now)
         heartbeats: list[LinkId] = []
         silent: list[LinkId] = []
-        for link in self._watches:
+        for link, watch in self._watches.items():
             if self._next_at(link) > now:
                 continue
+            watch.is_probed = True
             if self._liveness.on_heartbeat_due(link):
                 silent.append(link)
             else:

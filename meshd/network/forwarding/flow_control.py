@@ -69,7 +69,8 @@ class FlowControl:
             wait_ns = lane.link_wait_ns()
         if custody.sent_to != hop.node:
             queue = lane.queue
-            if (queue.count and queue.head() != custody.key) or lane.is_full(frame_bytes(packet)):
+            is_behind = queue.count and queue.head() != custody.key
+            if is_behind or (lane.flight_count and lane.is_full(frame_bytes(packet))):
                 return self._enqueue(custody, lane, hop, now)
             # The wait is an estimate, so a packet needs a margin if another can take its place.
             margin_ns = (wait_ns + hop.hop_ns) // 4 if queue.count > 1 else 0

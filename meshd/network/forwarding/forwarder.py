@@ -190,6 +190,10 @@ class Forwarder:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if type(event) is MessageReceived:
             effects = self._on_message(event, now)
+        elif type(event) is PayloadOffered:
+            held_count = len(self._custody.packets)
+            leaving = [event] if self._draining else self._batcher.add(event, held_count, now)
+            effects = self._offer_all(leaving, now) if leaving else []
         else:
             effects = self._on_event(event, now)
         unblocked = self._custody.unblocked
@@ -203,10 +207,6 @@ class Forwarder:
         match event:
             case Started(rows=rows):
                 return self._restore(rows, now)
-            case PayloadOffered():
-                held_count = len(self._custody.packets)
-                leaving = [event] if self._draining else self._batcher.add(event, held_count, now)
-                return self._offer_all(leaving, now)
             case LinkReady() | RoutesChanged() | PathFound():
                 self._detours.on_routes_changed()
                 self.learning.on_routes_changed(now)
@@ -230,10 +230,10 @@ class Forwarder:
 
     def _on_message(self, received: MessageReceived, now: Instant) -> list[Effect]:
         message = received.message
+        if type(message) is Accepted:
+            return self._on_accepted(received.node, message, now)
         if isinstance(message, Packet):
             return self._on_packet(received, message, now)
-        if isinstance(message, Accepted):
-            return self._on_accepted(received.node, message, now)
         if isinstance(message, RuleValue):
             return self.learning.on_value(received.node, message.value, now)
         assert isinstance(message, Refused)
@@ -241,12 +241,11 @@ class Forwarder:
 
     def next_deadline(self) -> Instant | None:
         earliest = self._custody.next_deadline()
-        for part in (self._batcher, self._lookups, self._detours):
-            at = part.next_deadline()
+        others = (self._lookups.next_deadline(), self._detours.next_deadline())
+        for at in (*others, self._batcher.due_at, self.learning.announce_at):
             if at is not None and (earliest is None or at < earliest):
                 earliest = at
-        at = self.learning.announce_at
-        return at if at is not None and (earliest is None or at < earliest) else earliest
+        return earliest
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Take custody of the durable packets stored before a restart, and route them."""
@@ -624,9 +623,7 @@ class Forwarder:
         A packet pauses only at the node where it turns back for the `RETURNS_MAX`-th time, and only
         if enough of its lifetime remains. A source-routed packet never pauses.
         """
-        if isinstance(packet, RoutedPacket):
-            return 0
-        if len(packet.hops) <= 2 * RETURNS_MAX:
+        if len(packet.hops) <= 2 * RETURNS_MAX or isinstance(packet, RoutedPacket):
             return 0
         nodes = [hop.node for hop in packet.hops]
         if nodes.count(self._me) < 2:
@@ -647,13 +644,10 @@ class Forwarder:
             # Every route uses a link marked dead. Clear the marks, as some may have recovered.
             packet = replace(packet, dead=())
             custody = replace(custody, packet=packet)
-        retry_at = now + self._router.pace.stretch(RETRY_NS)
-        if hop is None:
-            return self._requeue(custody, retry_at)
-        if hop.depart > now:
+        if hop is not None and hop.depart > now:
             return self._hold_for_contact(custody, hop.depart, now)
-        if self._neighbours.ready_link(hop.node) is None:
-            return self._requeue(custody, retry_at)
+        if hop is None or self._neighbours.ready_link(hop.node) is None:
+            return self._requeue(custody, now + self._router.pace.stretch(RETRY_NS))
         verdict = self._flow.offer(custody, hop, now)
         if verdict is not LaneVerdict.SENT:
             return self._on_overflow(custody, hop.node, verdict, now)

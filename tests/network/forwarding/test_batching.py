@@ -51,13 +51,13 @@ def test_an_idle_node_sends_each_payload_at_once() -> None:
     batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     for n in range(6):
         assert batcher.add(payload(n), 0, T0 + n // 2 * 2 * MILLISECOND) == [payload(n)]
-    assert batcher.next_deadline() is None
+    assert batcher.due_at is None
 
 
 def test_a_burst_is_packed_and_leaves_in_the_same_instant() -> None:
     batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     assert [len(batcher.add(payload(n), 0, T0)) for n in range(5)] == [1, 1, 0, 0, 0]
-    assert batcher.next_deadline() == T0
+    assert batcher.due_at == T0
     assert [parts(parcel) for parcel in batcher.flush_due(T0)] == [["n2", "n3", "n4"]]
 
 
@@ -68,7 +68,7 @@ def test_a_slow_node_batches_payloads_for_one_destination() -> None:
     ]  # nothing was sent recently, so it is not delayed
     assert [batcher.add(payload(n), 0, T0 + n) for n in (1, 2)] == [[], []]
     assert batcher.add(payload(3, to=B), 0, T0 + 3) == [payload(3, to=B)]
-    assert batcher.next_deadline() == T0 + WAIT_NS
+    assert batcher.due_at == T0 + WAIT_NS
     (parcel,) = batcher.flush_due(T0 + WAIT_NS)
     assert parts(parcel) == ["n1", "n2"]
     assert T0 + WAIT_NS + parcel.lifetime_ns == T0 + 1 + 30 * SECOND  # earliest expiry
@@ -80,7 +80,7 @@ def test_many_packets_in_custody_cause_batching_too() -> None:
     batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     assert batcher.add(payload(0), HELD_MANY, T0) == [payload(0)]
     assert batcher.add(payload(1), HELD_MANY, T0) == []
-    assert batcher.next_deadline() == T0 + 50 * MILLISECOND
+    assert batcher.due_at == T0 + 50 * MILLISECOND
 
 
 def test_interactive_large_durable_and_urgent_payloads_do_not_wait() -> None:
@@ -111,7 +111,7 @@ def test_payloads_leave_once_in_order_and_in_packets_of_bounded_size(
         offer = PayloadOffered(name, C, "job", bytes(size), 30 * SECOND, priority=Priority.BULK)
         sent += batcher.add(offer, 0, T0 + number)
     sent += batcher.flush_due(T0, all_of_them=True)
-    assert batcher.next_deadline() is None
+    assert batcher.due_at is None
     packets = [[offer.packet] if offer.port == "job" else parts(offer) for offer in sent]
     assert [name for names in packets for name in names] == [f"n{n}" for n in range(len(sizes))]
     assert all(len(names) <= PARCEL_PARTS_MAX for names in packets)
