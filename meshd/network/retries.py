@@ -24,8 +24,8 @@ from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 Key = TypeVar("Key", bound=Hashable)
 
-RETURN_EVENTS = frozenset((LinkReady, StatementAccepted, RoutesChanged))
-"""The types of the events that can show that a node has returned."""
+RETURN_TOPICS = frozenset((LinkReady, Presence, RoutesChanged))
+"""The types of the events and statements that can show that a node has returned."""
 
 DUE_PER_SECOND_MAX = 32
 """Maximum number of keys that one queue hands out in a second. The others wait in order."""
@@ -48,7 +48,7 @@ class _Request:
 class RetryQueue(Generic[Key, Message]):
     """Decides when each of its owner's requests is sent, and how long its packets live.
 
-    `Node` must list the queue, so that it gets the `RETURN_EVENTS`. The owner bounds the keys.
+    `Node` must list the queue, so that it gets the `RETURN_TOPICS`. The owner bounds the keys.
 
     Args:
         backoff: The real time, beyond the predicted round trip, to wait for an answer.

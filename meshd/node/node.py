@@ -1,6 +1,6 @@
 """The node: a sans-I/O state machine that routes events between its component machines.
 
-`Node` passes each event to the machines that subscribe to its type, delivers the signals that they
+`Node` passes each event to the machines that subscribe to it, delivers the signals that they
 emit to other machines, and returns the remaining effects to the driver.
 
 To add a machine, create it in `Node.__init__`, list it in `_all_machines`, and give it a `Part` and
@@ -10,7 +10,7 @@ its subscriptions in `subscribers.py`.
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from random import Random
 from typing import Any, TypeAlias, cast, get_args
 
@@ -38,9 +38,11 @@ from meshd.core import (
     ReportJob,
     SkyRulesChanged,
     Started,
+    StatementAccepted,
     TimerFired,
 )
 from meshd.core.commits import worker_orders_first
+from meshd.core.deadlines import DeadlineReporter
 from meshd.core.refusals import Refusals
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.policy import TrustPolicy
@@ -59,11 +61,19 @@ from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
 from meshd.network.membership.renewals import CertificateRenewals
 from meshd.network.membership.sky_switch import SkySwitch
-from meshd.network.retries import RETURN_EVENTS, RetryQueue
+from meshd.network.retries import RETURN_TOPICS, RetryQueue
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.stored_rows import check_rows
-from meshd.node.subscribers import OWNERS_ONLY, Part, subscribers_among
+from meshd.node.subscribers import (
+    HOLDERS,
+    OWNERS_ONLY,
+    SUBSCRIBERS,
+    Part,
+    Topic,
+    mask_of,
+    subscribers_among,
+)
 from meshd.orbits.sky.timescale import DAY
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
@@ -81,25 +91,14 @@ from meshd.scheduler.standing.origin import StandingOrigin
 from meshd.scheduler.zones.layout import layout_of
 from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
-from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
 from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, NodeMemory, can_decrypt
-from protocols.files import FILE_PORT
 from protocols.forward import Authenticator
-from protocols.health import HEALTH_PORT
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
-from protocols.recovery import RECOVERY_PORT
-from protocols.renewal import RENEWAL_PORT
-from protocols.standing import ORDER_PORT, OUTCOME_PORT
-from protocols.types import Duration, Instant, NodeId
-from protocols.zones import ZONE_PORT
+from protocols.types import Cid, Duration, Instant, NodeId
 
-RESERVED_PORTS = (
-    HEALTH_PORT,
-    *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
-    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT, RENEWAL_PORT, RECOVERY_PORT),
-)
+RESERVED_PORTS = tuple(topic for topic in SUBSCRIBERS if isinstance(topic, str))
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
 _PresenceChange: TypeAlias = (
@@ -115,6 +114,9 @@ _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 
 _PARTS = tuple(Part)
 """The positions of all machines that a node can have, in order."""
+
+_ROOM_PARTS = mask_of(Part.BLOBS, Part.STANDING_MEMBER)
+"""The machines whose state `Health.check_room` reads."""
 
 _NEVER = 1 << 127
 """A time after every deadline, which stands for none so that `min` can compare them all."""
@@ -304,15 +306,29 @@ class Node:
         """Choose the machines that receive events and have timers, before the first event."""
         self._subscribers = subscribers_among(parts)
         self._deadlines = [_NEVER] * len(self._machines)
-        self._touched = self._in_use = sum(1 << part for part in parts)
+        self._touched = self._in_use = mask_of(*parts)
         """A bit for each machine that has handled an event since its deadline was last read."""
+        self._reported = self._in_use
+        """A bit for each machine whose deadline is known to need reading."""
+        self._polled = self._in_use
+        """A bit for each machine whose deadline needs reading whenever it has handled an event."""
+        for part in parts:
+            if isinstance(machine := self._machines[part], DeadlineReporter):
+                machine.report_deadline = partial(self._reread_deadlines, 1 << part)
+                self._polled &= ~(1 << part)
+
+    def _reread_deadlines(self, parts: int) -> None:
+        self._touched |= parts
+        self._reported |= parts
 
     def add_observer(self, observer: Machine, kinds: tuple[type, ...]) -> None:
         """Show some types of events and signals to a machine, before the node's own get them.
 
         The observer must return no effects and have no deadline, because a replay runs without it.
         """
-        first = {kind: (len(self._machines), *self._subscribers[kind]) for kind in kinds}
+        first: dict[Topic, tuple[int, ...]] = {
+            kind: (len(self._machines), *self._subscribers[kind]) for kind in kinds
+        }
         self._subscribers = {**self._subscribers, **first}
         self._machines = (*self._machines, observer)
         self._deadlines.append(_NEVER)
@@ -402,7 +418,7 @@ class Node:
         steady = self.router.steady
         if type(event) is ClockStepped:  # Nothing may read the steady clock before it knows.
             steady.on_step(event.by_ns, now)
-            self._touched |= self._in_use
+            self._reread_deadlines(self._in_use)
         if now >= self._day_ends_at:
             self._end_day(now)
         if type(event) is TimerFired:
@@ -416,6 +432,8 @@ class Node:
             effects = self._deliver(event, now)
         while self.blobs.holds.changed and self._subscribers[HoldsChanged]:
             effects += self._deliver(HoldsChanged(), now)
+        if self._touched & _ROOM_PARTS:
+            self.health.check_room(now)
         if self.trust.policy is not self.config.trust:  # The certificate has been renewed.
             self.config = replace(self.config, trust=self.trust.policy)
             effects += [] if type(event) is Started else self._announce(now)
@@ -433,7 +451,7 @@ class Node:
         earliest = steady.earliest(now)
         row = steady.save(now)
         if steady.earliest(now) != earliest:
-            self._touched |= self._in_use
+            self._reread_deadlines(self._in_use)
         return row
 
     def _end_day(self, now: Instant) -> None:
@@ -480,18 +498,19 @@ class Node:
     def next_deadline(self) -> Instant | None:
         """Return the earliest time at which any machine needs `TimerFired`, or None.
 
-        Deadlines are cached, and reread only from the machines that have handled an event since.
+        Deadlines are cached. That of a `DeadlineReporter` is reread after its report, and that of
+        any other machine after it has handled an event.
         """
         deadlines = self._deadlines
         machines = self._machines
         has_changed = False
-        for part in _positions(self._touched):
+        for part in _positions(self._touched & self._polled | self._reported):
             at = machines[part].next_deadline()
             at = _NEVER if at is None else at
             if at != deadlines[part]:
                 deadlines[part] = at
                 has_changed = True
-        self._touched = 0
+        self._touched = self._reported = 0
         if has_changed:
             earliest = min(deadlines)
             self._earliest = None if earliest == _NEVER else earliest
@@ -510,24 +529,47 @@ class Node:
 
     def _deliver(self, event: Event, now: Instant) -> list[Effect]:
         """Pass an event to its subscribers, deliver their signals, and return the other effects."""
+        topic: Topic = type(event)
+        skipped = 0
+        if type(event) is MessageReceived:
+            topic = type(event.message)
+        elif type(event) is PayloadArrived and event.port in self._subscribers:
+            topic = event.port
+        elif type(event) is StatementAccepted and type(event.body) in self._subscribers:
+            topic = type(event.body)
+        elif type(event) is ReportJob:
+            skipped = self._in_use & ~self._followers_of(event)
+        elif topic in OWNERS_ONLY:
+            skipped = OWNERS_ONLY[topic] & ~self._holders_of(event.cid)  # type: ignore[union-attr]
         joined: list[Effect] = []
-        kind = type(event.message) if type(event) is MessageReceived else type(event)
-        is_about_blob = kind in OWNERS_ONLY
-        for part in self._subscribers[kind]:
-            if is_about_blob and part in OWNERS_ONLY[kind]:
-                owners = self.blobs.holds.owners.get(event.cid, {})  # type: ignore[union-attr]
-                if owners.keys().isdisjoint(OWNERS_ONLY[kind][part]):
-                    continue
+        for part in self._subscribers[topic]:
+            if skipped >> part & 1:
+                continue
             self._touched |= 1 << part
             effects = self._machines[part].handle(event, now)
             if effects:
                 joined += self._dispatch_signals(effects, now)
-        if kind in RETURN_EVENTS:
+        if topic in RETURN_TOPICS:
             for part, queue in self._retry_queues:
                 if queue.awaited:
-                    self._touched |= 1 << part
+                    self._reread_deadlines(1 << part)
                     queue.on_event(event, now)
         return joined
+
+    def _followers_of(self, report: ReportJob) -> int:
+        """Return the mask of the machines that need a report on a job."""
+        parts = 1 << Part.SERVICES if report.job in self.services.turns else 0
+        if self.standing_member.follows(report):
+            parts |= 1 << Part.STANDING_MEMBER
+        return parts
+
+    def _holders_of(self, cid: Cid) -> int:
+        """Return the mask of the machines that hold a blob."""
+        parts = 0
+        for kind in self.blobs.holds.owners.get(cid, ()):
+            if kind in HOLDERS:
+                parts |= HOLDERS[kind]
+        return parts
 
     def _dispatch_signals(self, effects: list[Effect], now: Instant) -> list[Effect]:
         """Deliver the signals among `effects`, depth first, and return what is left for the driver.

@@ -1,4 +1,4 @@
-"""The table of the component state machines that receive each type of event in a node.
+"""The table of the component state machines that receive each event in a node.
 
 The table names machines by their position in the node, so all nodes in a process share it.
 """
@@ -97,8 +97,32 @@ from meshd.core import (
     VerdictChanged,
     ZonesWanted,
 )
-from protocols.forward import Accepted, ExtendedPacket, Packet, Refused, RoutedPacket, RuleValue
+from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.network.forwarding.batching import PARCEL_PORT
+from meshd.network.forwarding.echo import PING_PORT
+from meshd.network.letters.outbox import LETTER_PORT
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
+from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.certificate import Revocations, TokenRevocation
+from protocols.children import CHILD_PORT
+from protocols.files import FILE_PORT
+from protocols.forward import (
+    REPORT_PORT,
+    Accepted,
+    ExtendedPacket,
+    Packet,
+    Refused,
+    RoutedPacket,
+    RuleValue,
+)
 from protocols.gossip import Ask, Digest, Have, Listing, Records
+from protocols.health import HEALTH_PORT, HealthReport
+from protocols.outage import OutageSchedule
+from protocols.record import Beacon, Bookings, LinkState, PassReport, Presence, SuspicionReport
+from protocols.recovery import RECOVERY_PORT
+from protocols.renewal import RENEWAL_PORT
+from protocols.standing import ORDER_PORT, OUTCOME_PORT
+from protocols.zones import ZONE_PORT
 
 
 class Part(IntEnum):
@@ -130,235 +154,282 @@ class Part(IntEnum):
     """This machine comes last, because only some nodes have it."""
 
 
-_Subscribers: TypeAlias = dict[type, tuple[Part, ...]]
-"""The machines that receive each type of event or link message, in the order of delivery."""
+def mask_of(*parts: Part) -> int:
+    """Return a set of machines as a bit mask, with the bit `1 << part` for each."""
+    return sum(1 << part for part in parts)
 
-_HEALTH_EVENTS = (
-    *(Started, StoreChanged, ProblemsFound, ProblemOccurred, ProblemNoted),
-    *(BlobStored, BlobDamaged, HoldsChanged, BlobsHeld, BlobUnwanted),
-    *(ReportJob, LinkReady, LinkLost, ClockMeasured),
-    *(StatementAccepted, PayloadArrived, TrustRevoked, NodeForgotten),
-)
-"""The events that `Health` receives, after all machines whose state it reads."""
 
-_OWNERS: dict[int, tuple[OwnerKind, ...]] = {
-    Part.FILES: (OwnerKind.FILE, OwnerKind.TASK),  # A watched folder also repairs a task's file.
-    Part.STANDING: (OwnerKind.STANDING_JOB, OwnerKind.STANDING_RESULT),
-    Part.STANDING_MEMBER: (OwnerKind.DUTY, OwnerKind.TASK),
-    Part.PUBLICATIONS: (OwnerKind.OUTPUTS,),
+Topic: TypeAlias = type | str
+"""A port, or the type of an event, of a neighbour's message or of a statement's body."""
+
+SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
+    # The start, the settings and the end of the node.
+    Started: (
+        Part.TRUST,
+        Part.ROUTER,
+        Part.MEMBERSHIP,
+        Part.GOSSIP,
+        Part.BLOBS,
+        Part.FILES,
+        Part.LISTINGS,
+        Part.NEIGHBOURS,
+        Part.BOOTSTRAP,
+        Part.FORWARDER,
+        Part.LETTERS,
+        Part.SCHEDULER,
+        Part.SERVICES,
+        Part.ROLL_CALLS,
+        Part.SKY,
+        Part.PUBLICATIONS,
+        Part.RENEWALS,
+        Part.STANDING,
+        Part.STANDING_MEMBER,
+        Part.RECOVERY,
+        Part.HEALTH,
+    ),
+    RosterLoaded: (
+        Part.TRUST,
+        Part.ROUTER,
+        Part.MEMBERSHIP,
+        Part.NEIGHBOURS,
+        Part.GOSSIP,
+        Part.SCHEDULER,
+        Part.LISTINGS,
+        Part.RECOVERY,
+    ),
+    PlanLoaded: (Part.ROUTER, Part.MEMBERSHIP, Part.NEIGHBOURS),
+    RetirementsChanged: (Part.ROUTER,),
+    AddressesChanged: (Part.NEIGHBOURS,),
+    SkyRulesChanged: (Part.NEIGHBOURS,),
+    ModelsChanged: (),  # It changes only the presence, which the node republishes.
+    ClockStepped: (),  # It changes only the steady clock, which the node keeps.
+    StoreChanged: (Part.LETTERS, Part.HEALTH),
+    Draining: (Part.FORWARDER, Part.SCHEDULER),
+    DrainChanged: (Part.FORWARDER, Part.SCHEDULER),
+    Leaving: (Part.MEMBERSHIP,),
+    # Links and routes.
+    LinkUp: (Part.NEIGHBOURS,),
+    LinkDown: (Part.NEIGHBOURS,),
+    LinkFailed: (Part.NEIGHBOURS,),
+    FrameReceived: (Part.NEIGHBOURS,),
+    StandingLinkRequested: (Part.NEIGHBOURS,),
+    BootstrapAddressChanged: (Part.BOOTSTRAP,),
+    LinkReady: (
+        Part.ROUTER,
+        Part.MEMBERSHIP,
+        Part.BOOTSTRAP,
+        Part.FORWARDER,
+        Part.GOSSIP,
+        Part.ROLL_CALLS,
+        Part.SKY,
+        Part.HEALTH,
+    ),
+    LinkLost: (
+        Part.ROUTER,
+        Part.MEMBERSHIP,
+        Part.BOOTSTRAP,
+        Part.FORWARDER,
+        Part.GOSSIP,
+        Part.ROLL_CALLS,
+        Part.HEALTH,
+    ),
+    PassMissed: (Part.MEMBERSHIP,),
+    ClockMeasured: (Part.OUTAGES, Part.HEALTH),
+    OutagesChanged: (Part.OUTAGES, Part.ROUTER, Part.MEMBERSHIP, Part.NEIGHBOURS, Part.SCHEDULER),
+    RoutesChanged: (Part.FORWARDER, Part.BLOBS, Part.SCHEDULER, Part.LETTERS),
+    PathFound: (Part.ROUTER, Part.FORWARDER),
+    LivenessHinted: (Part.ROUTER,),
+    NodeLocated: (Part.ROUTER,),
+    # The messages of neighbours, by type.
+    MessageReceived: (),
+    Packet: (Part.FORWARDER,),
+    ExtendedPacket: (Part.FORWARDER,),
+    RoutedPacket: (Part.FORWARDER,),
+    Accepted: (Part.FORWARDER,),
+    Refused: (Part.FORWARDER,),
+    RuleValue: (Part.FORWARDER,),
+    Digest: (Part.GOSSIP,),
+    Listing: (Part.GOSSIP,),
+    Have: (Part.GOSSIP,),
+    Ask: (Part.GOSSIP,),
+    Records: (Part.GOSSIP,),
+    # Statements, by the type of their body. To `Neighbours`, each is a sign of life.
+    StatementAccepted: (Part.NEIGHBOURS,),
+    Presence: (
+        Part.TRUST,
+        Part.ROUTER,
+        Part.MEMBERSHIP,
+        Part.NEIGHBOURS,
+        Part.SCHEDULER,
+        Part.LISTINGS,
+        Part.RENEWALS,
+        Part.STANDING,
+        Part.RECOVERY,
+        Part.HEALTH,
+    ),
+    Beacon: (Part.NEIGHBOURS, Part.SCHEDULER),
+    Bookings: (Part.NEIGHBOURS, Part.SCHEDULER),
+    LinkState: (Part.ROUTER, Part.MEMBERSHIP, Part.NEIGHBOURS),
+    PassReport: (Part.ROUTER, Part.NEIGHBOURS),
+    SuspicionReport: (Part.MEMBERSHIP, Part.NEIGHBOURS),
+    OutageSchedule: (Part.OUTAGES, Part.NEIGHBOURS),
+    Revocations: (Part.TRUST, Part.NEIGHBOURS, Part.SCHEDULER, Part.HEALTH),
+    TokenRevocation: (Part.TRUST, Part.NEIGHBOURS),
+    HealthReport: (Part.NEIGHBOURS, Part.HEALTH),
+    # Gossip, membership and trust.
+    SkyStatementAccepted: (Part.SKY,),
+    RecordsLoaded: (Part.GOSSIP,),
+    Publish: (Part.GOSSIP,),
+    PresenceCarried: (Part.GOSSIP,),
+    NodeForgotten: (
+        Part.TRUST,
+        Part.ROUTER,
+        Part.NEIGHBOURS,
+        Part.MEMBERSHIP,
+        Part.SCHEDULER,
+        Part.LISTINGS,
+        Part.HEALTH,
+    ),
+    VerdictChanged: (Part.ROUTER, Part.SCHEDULER),
+    TrustRevoked: (
+        Part.ROUTER,
+        Part.GOSSIP,
+        Part.NEIGHBOURS,
+        Part.MEMBERSHIP,
+        Part.SCHEDULER,
+        Part.LISTINGS,
+        Part.STANDING_MEMBER,
+        Part.HEALTH,
+    ),
+    RenewalWanted: (Part.RENEWALS,),
+    RenewalOffered: (Part.RENEWALS,),
+    # Arriving payloads, by port.
+    PayloadArrived: (),  # Any other port belongs to an application.
+    REPORT_PORT: (Part.FORWARDER,),
+    PARCEL_PORT: (),  # The forwarder has unpacked it. A parcel within a parcel is dropped.
+    PING_PORT: (Part.ECHO,),
+    BLOB_PORT: (Part.BLOBS,),
+    LETTER_PORT: (Part.LETTERS,),
+    FILE_PORT: (Part.LISTINGS, Part.PUBLICATIONS),
+    JOB_PORT: (Part.SCHEDULER,),
+    CHILD_PORT: (Part.SCHEDULER,),
+    GUARD_PORT: (Part.SCHEDULER, Part.RECOVERY),
+    RECOVERY_PORT: (Part.RECOVERY,),
+    ORDER_PORT: (Part.STANDING_MEMBER,),
+    OUTCOME_PORT: (Part.STANDING,),
+    RENEWAL_PORT: (Part.RENEWALS,),
+    HEALTH_PORT: (Part.HEALTH,),
+    ZONE_PORT: (Part.ROLL_CALLS,),
+    # Outgoing payloads, and letters.
+    PayloadOffered: (Part.FORWARDER,),
+    PayloadLost: (Part.BLOBS, Part.LETTERS, Part.SCHEDULER),
+    PayloadAccepted: (Part.BLOBS,),
+    LetterPosted: (Part.LETTERS,),
+    LetterTaken: (Part.LETTERS,),
+    # Blobs. `OWNERS_ONLY` narrows the last three.
+    BlobOpened: (Part.BLOBS,),
+    PieceWritten: (Part.BLOBS,),
+    BlobRejected: (Part.BLOBS,),
+    BlobKept: (Part.BLOBS,),
+    BlobWanted: (Part.BLOBS,),
+    BlobPushed: (Part.BLOBS,),
+    BlobUnwanted: (Part.BLOBS,),
+    BlobsHeld: (Part.BLOBS,),
+    HoldsChanged: (Part.BLOBS,),
+    BlobStored: (
+        Part.BLOBS,
+        Part.SCHEDULER,
+        Part.SKY,
+        Part.PUBLICATIONS,
+        Part.FILES,
+        Part.STANDING,
+        Part.STANDING_MEMBER,
+    ),
+    BlobFailed: (Part.SCHEDULER, Part.SKY, Part.PUBLICATIONS, Part.STANDING, Part.STANDING_MEMBER),
+    BlobDamaged: (
+        Part.BLOBS,
+        Part.SCHEDULER,
+        Part.SKY,
+        Part.FILES,
+        Part.STANDING,
+        Part.STANDING_MEMBER,
+    ),
+    # Published files.
+    FilePublished: (Part.FILES,),
+    FileRemoved: (Part.FILES,),
+    FileExpected: (Part.FILES,),
+    OriginalsChanged: (Part.FILES,),
+    FileAdded: (Part.STANDING_MEMBER,),
+    FilesWanted: (Part.LISTINGS,),
+    # Jobs and their shards.
+    JobSubmitted: (Part.SCHEDULER,),
+    JobCancelled: (Part.SCHEDULER,),
+    JobForgotten: (Part.SCHEDULER, Part.RECOVERY),
+    JobRetried: (Part.SCHEDULER, Part.RECOVERY),
+    ReportJob: (Part.SERVICES, Part.STANDING_MEMBER),  # Each gets only the jobs that it follows.
+    ShardFinished: (Part.BLOBS, Part.PUBLICATIONS, Part.SCHEDULER),
+    ShardCheckpointed: (Part.BLOBS, Part.SCHEDULER),
+    ShardLogged: (Part.SCHEDULER,),
+    RunReleased: (Part.PUBLICATIONS,),
+    ReplicaLoadChanged: (Part.SCHEDULER,),
+    ZonesWanted: (Part.ROLL_CALLS,),
+    RollCallModelled: (Part.ROLL_CALLS,),
+    # Services and standing jobs.
+    ServiceWanted: (Part.SERVICES,),
+    ServiceRequested: (Part.SERVICES,),
+    ServiceEnded: (Part.SERVICES,),
+    StandingJobWanted: (Part.STANDING,),
+    StandingJobStopped: (Part.STANDING,),
+    StandingJobRemoved: (Part.STANDING,),
+    StandingResultsReleased: (Part.STANDING,),
+    # Problems. `Health` comes last in every entry, after the machines whose state it reads.
+    ProblemsFound: (Part.HEALTH,),
+    ProblemOccurred: (Part.HEALTH,),
+    ProblemNoted: (Part.HEALTH,),
 }
-"""The kinds of owners whose blobs concern each machine other than the scheduler and the sky."""
+"""The machines that receive each topic, in the order of delivery.
 
-_SCHEDULER_OWNERS = (
-    *(OwnerKind.JOB, OwnerKind.CHECKPOINT, OwnerKind.CHILD, OwnerKind.SHARD),
-    *(OwnerKind.ARRIVING_RESULT, OwnerKind.ARRIVING_COPY),
-)
-"""The kinds of owners in the scheduler that react to a failed fetch or to damage."""
+The order matters: the router must see an event before the machines that query it.
+"""
 
-OWNERS_ONLY: dict[type, dict[int, tuple[OwnerKind, ...]]] = {
+HOLDERS: dict[OwnerKind, int] = {
+    OwnerKind.FILE: mask_of(Part.FILES),
+    # A watched folder also repairs a task's file.
+    OwnerKind.TASK: mask_of(Part.STANDING_MEMBER, Part.FILES),
+    OwnerKind.DUTY: mask_of(Part.STANDING_MEMBER),
+    OwnerKind.STANDING_JOB: mask_of(Part.STANDING),
+    OwnerKind.STANDING_RESULT: mask_of(Part.STANDING),
+    OwnerKind.OUTPUTS: mask_of(Part.PUBLICATIONS),
+    OwnerKind.SKY: mask_of(Part.SKY),
+    OwnerKind.JOB: mask_of(Part.SCHEDULER),
+    OwnerKind.CHECKPOINT: mask_of(Part.SCHEDULER),
+    OwnerKind.CHILD: mask_of(Part.SCHEDULER),
+    OwnerKind.SHARD: mask_of(Part.SCHEDULER),
+    OwnerKind.ARRIVING_RESULT: mask_of(Part.SCHEDULER),
+    OwnerKind.ARRIVING_COPY: mask_of(Part.SCHEDULER),
+}
+"""The machines that react to the blobs of each kind of owner. Other kinds need no events."""
+
+_USERS_OF_FILES = (Part.FILES, Part.STANDING, Part.STANDING_MEMBER, Part.PUBLICATIONS)
+"""The machines that never need to hear of a blob that they do not hold."""
+
+OWNERS_ONLY: dict[Topic, int] = {
     # Placement needs the size of an upload before any job holds it, and the sky does not hold a
     # missing blob between two fetches.
-    BlobStored: _OWNERS,
-    **dict.fromkeys(
-        (BlobFailed, BlobDamaged),
-        _OWNERS | {Part.SCHEDULER: _SCHEDULER_OWNERS, Part.SKY: (OwnerKind.SKY,)},
-    ),
+    BlobStored: mask_of(*_USERS_OF_FILES),
+    BlobFailed: mask_of(*_USERS_OF_FILES, Part.SCHEDULER, Part.SKY),
+    BlobDamaged: mask_of(*_USERS_OF_FILES, Part.SCHEDULER, Part.SKY),
 }
-"""The subscribers that get an event about a blob only if an owner of their kinds holds the blob."""
+"""The subscribers that get an event about a blob only if they are among its `HOLDERS`."""
 
 
 @cache
-def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]:
-    """Return those of `parts` that receive each type of event, in the order of delivery.
+def subscribers_among(parts: tuple[Part, ...]) -> Mapping[Topic, tuple[int, ...]]:
+    """Return those of `parts` that receive each topic, in the order of delivery.
 
-    The order matters: the router must see an event before the machines that query it. Positions are
-    given as plain integers, which index a tuple faster than a `Part` does.
+    Positions are given as plain integers, which index a tuple faster than a `Part` does.
     """
-    table = (
-        _lifecycle_subscribers()
-        | _link_subscribers()
-        | _gossip_subscribers()
-        | _transport_subscribers()
-        | _work_subscribers()
-        | _file_subscribers()
-    )
-    kind: type
-    for kind in (RosterLoaded, StatementAccepted, NodeForgotten, TrustRevoked, PayloadArrived):
-        table[kind] = (*table[kind], Part.LISTINGS)
-    for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
-        table[kind] = (*table.get(kind, ()), Part.ROLL_CALLS)
-    for kind in (Started, SkyStatementAccepted, BlobDamaged, BlobStored, BlobFailed, LinkReady):
-        table[kind] = (*table.get(kind, ()), Part.SKY)
-    for kind in (Started, PayloadArrived, BlobStored, BlobFailed):
-        table[kind] = (*table[kind], Part.PUBLICATIONS)
-    for kind in (BlobStored, BlobDamaged):
-        table[kind] = (*table[kind], Part.FILES)
-    renewals = (RenewalWanted, RenewalOffered)
-    for kind in (*renewals, Started, PayloadArrived, StatementAccepted):
-        table[kind] = (*table.get(kind, ()), Part.RENEWALS)
-    for kind, machines in _standing_subscribers().items():
-        table[kind] = (*table.get(kind, ()), *machines)
-    requests = (JobRetried, JobForgotten)
-    for kind in (*requests, Started, PayloadArrived, StatementAccepted, RosterLoaded):
-        table[kind] = (*table[kind], Part.RECOVERY)
-    for kind in _HEALTH_EVENTS:
-        table[kind] = (*table.get(kind, ()), Part.HEALTH)
     return {
-        kind: tuple(part.value for part in machines if part in parts)
-        for kind, machines in table.items()
-    }
-
-
-def _lifecycle_subscribers() -> _Subscribers:
-    """Return the subscribers to the events that start, configure and stop the node."""
-    return {
-        Started: (
-            Part.TRUST,
-            Part.ROUTER,
-            Part.MEMBERSHIP,
-            Part.GOSSIP,
-            Part.BLOBS,
-            Part.FILES,
-            Part.LISTINGS,
-            Part.NEIGHBOURS,
-            Part.BOOTSTRAP,
-            Part.FORWARDER,
-            Part.LETTERS,
-            Part.SCHEDULER,
-            Part.SERVICES,
-        ),
-        RosterLoaded: (
-            Part.TRUST,
-            Part.ROUTER,
-            Part.MEMBERSHIP,
-            Part.NEIGHBOURS,
-            Part.GOSSIP,
-            Part.SCHEDULER,
-        ),
-        PlanLoaded: (Part.ROUTER, Part.MEMBERSHIP, Part.NEIGHBOURS),
-        RetirementsChanged: (Part.ROUTER,),
-        PathFound: (Part.ROUTER, Part.FORWARDER),
-        **dict.fromkeys((LivenessHinted, NodeLocated), (Part.ROUTER,)),
-        AddressesChanged: (Part.NEIGHBOURS,),
-        SkyRulesChanged: (Part.NEIGHBOURS,),
-        ModelsChanged: (),  # only changes the presence, which the node republishes
-        ClockStepped: (),  # only changes the steady clock, which the node keeps
-        StoreChanged: (Part.LETTERS,),
-        **dict.fromkeys((Draining, DrainChanged), (Part.FORWARDER, Part.SCHEDULER)),
-        Leaving: (Part.MEMBERSHIP,),
-    }
-
-
-def _link_subscribers() -> _Subscribers:
-    """Return the subscribers to the events of links and to the messages that arrive on them."""
-    link_users = (Part.ROUTER, Part.MEMBERSHIP, Part.BOOTSTRAP, Part.FORWARDER, Part.GOSSIP)
-    return {
-        **dict.fromkeys((LinkUp, LinkDown, LinkFailed, FrameReceived), (Part.NEIGHBOURS,)),
-        StandingLinkRequested: (Part.NEIGHBOURS,),
-        BootstrapAddressChanged: (Part.BOOTSTRAP,),
-        LinkReady: link_users,
-        LinkLost: link_users,
-        PassMissed: (Part.MEMBERSHIP,),
-        MessageReceived: (),  # dispatched by the type of its message, in the next entries
-        **dict.fromkeys((Packet, ExtendedPacket, RoutedPacket), (Part.FORWARDER,)),
-        **dict.fromkeys((Accepted, Refused, RuleValue), (Part.FORWARDER,)),
-        **dict.fromkeys((Digest, Listing, Have, Ask, Records), (Part.GOSSIP,)),
-    }
-
-
-def _gossip_subscribers() -> _Subscribers:
-    """Return the subscribers to the events of gossip, membership and trust."""
-    return {
-        RecordsLoaded: (Part.GOSSIP,),
-        Publish: (Part.GOSSIP,),
-        PresenceCarried: (Part.GOSSIP,),
-        NodeForgotten: (
-            Part.TRUST,
-            Part.ROUTER,
-            Part.NEIGHBOURS,
-            Part.MEMBERSHIP,
-            Part.SCHEDULER,
-        ),
-        ClockMeasured: (Part.OUTAGES,),
-        OutagesChanged: (
-            Part.OUTAGES,
-            Part.ROUTER,
-            Part.MEMBERSHIP,
-            Part.NEIGHBOURS,
-            Part.SCHEDULER,
-        ),
-        StatementAccepted: (
-            Part.TRUST,
-            Part.OUTAGES,
-            Part.ROUTER,
-            Part.MEMBERSHIP,
-            Part.NEIGHBOURS,
-            Part.SCHEDULER,
-        ),
-        VerdictChanged: (Part.ROUTER, Part.SCHEDULER),
-        TrustRevoked: (
-            Part.ROUTER,
-            Part.GOSSIP,
-            Part.NEIGHBOURS,
-            Part.MEMBERSHIP,
-            Part.SCHEDULER,
-        ),
-    }
-
-
-def _transport_subscribers() -> _Subscribers:
-    """Return the subscribers to the events of packets, letters and blobs."""
-    return {
-        RoutesChanged: (Part.FORWARDER, Part.BLOBS, Part.SCHEDULER, Part.LETTERS),
-        PayloadOffered: (Part.FORWARDER,),
-        PayloadArrived: (Part.FORWARDER, Part.BLOBS, Part.LETTERS, Part.SCHEDULER, Part.ECHO),
-        PayloadLost: (Part.BLOBS, Part.LETTERS, Part.SCHEDULER),
-        PayloadAccepted: (Part.BLOBS,),
-        **dict.fromkeys((LetterPosted, LetterTaken), (Part.LETTERS,)),
-        **dict.fromkeys((BlobOpened, PieceWritten, BlobRejected, BlobKept), (Part.BLOBS,)),
-        **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (Part.BLOBS,)),
-        **dict.fromkeys((BlobsHeld, HoldsChanged), (Part.BLOBS,)),
-        BlobStored: (Part.BLOBS, Part.SCHEDULER),
-        BlobFailed: (Part.SCHEDULER,),
-        BlobDamaged: (
-            Part.BLOBS,
-            Part.SCHEDULER,
-        ),
-    }
-
-
-def _work_subscribers() -> _Subscribers:
-    """Return the subscribers to the events of jobs, services and running shards."""
-    return {
-        **dict.fromkeys((JobSubmitted, JobCancelled, JobForgotten), (Part.SCHEDULER,)),
-        JobRetried: (Part.SCHEDULER,),
-        **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (Part.SERVICES,)),
-        ReportJob: (Part.SERVICES,),
-        ShardFinished: (Part.BLOBS, Part.PUBLICATIONS, Part.SCHEDULER),
-        RunReleased: (Part.PUBLICATIONS,),
-        ShardCheckpointed: (Part.BLOBS, Part.SCHEDULER),
-        **dict.fromkeys((ShardLogged, ReplicaLoadChanged), (Part.SCHEDULER,)),
-    }
-
-
-def _file_subscribers() -> _Subscribers:
-    """Return the subscribers to the events of published files."""
-    return {
-        **dict.fromkeys((FilePublished, FileRemoved), (Part.FILES,)),
-        **dict.fromkeys((FileExpected, OriginalsChanged), (Part.FILES,)),
-        FileAdded: (),
-        FilesWanted: (Part.LISTINGS,),
-    }
-
-
-def _standing_subscribers() -> _Subscribers:
-    """Return the machines of standing jobs, which get each event after all other machines."""
-    origin = Part.STANDING
-    member = Part.STANDING_MEMBER
-    commands = (StandingJobWanted, StandingJobStopped, StandingJobRemoved)
-    return {
-        **dict.fromkeys((Started, PayloadArrived), (origin, member)),
-        **dict.fromkeys((BlobStored, BlobFailed, BlobDamaged), (origin, member)),
-        **dict.fromkeys((*commands, StandingResultsReleased, StatementAccepted), (origin,)),
-        **dict.fromkeys((FileAdded, ReportJob, TrustRevoked), (member,)),
+        topic: tuple(part.value for part in machines if part in parts)
+        for topic, machines in SUBSCRIBERS.items()
     }

@@ -350,7 +350,7 @@ class LatticeRouter(Router):
         routing = self._repair(msgspec.structs.replace(packet, dead=dead), now)
         if here == 0 and packet.durable:  # its sender needs the site again after a restart
             writes = self.node_sites.store([tag_of(packet.destination)])
-            return routing._replace(effects=[*routing.effects, *writes])
+            return msgspec.structs.replace(routing, effects=[*routing.effects, *writes])
         return routing
 
     def open_path(

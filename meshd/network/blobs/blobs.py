@@ -164,8 +164,8 @@ class Blobs:
         match event:
             case BlobWanted():
                 return self._want(event, now)
-            case PayloadArrived(port=port):
-                return self._on_payload(event, now) if port == BLOB_PORT else []
+            case PayloadArrived():
+                return self._on_payload(event, now)
             case PayloadAccepted() | PayloadLost():
                 return self._on_packet_sent(event, now)
             case RoutesChanged():

@@ -117,8 +117,8 @@ class FileListings:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
-            case PayloadArrived(port=port):
-                return self._on_payload(event, now) if port == FILE_PORT else []
+            case PayloadArrived():
+                return self._on_payload(event, now)
             case StatementAccepted(author=author, body=body):
                 return self._on_presence(author, body) if isinstance(body, Presence) else []
             case NodeForgotten(node=node):

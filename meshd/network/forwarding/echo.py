@@ -20,8 +20,7 @@ class Echo:
     """State machine that answers pings. Each reply is a new packet and is routed independently."""
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        if not isinstance(event, PayloadArrived) or event.port != PING_PORT:
-            return []
+        assert isinstance(event, PayloadArrived)
         pong = answer_id(event.packet, "~")
         return [PayloadOffered(pong, event.source, PONG_PORT, event.payload, PONG_LIFETIME_NS)]
 

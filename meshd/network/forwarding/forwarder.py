@@ -736,8 +736,6 @@ class Forwarder:
         return [*news, *self._offer_all(offers, now), *writes]
 
     def _on_report(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
-        if arrived.port != REPORT_PORT:
-            return []
         try:
             report = protocols.REPORT.decode(arrived.payload)
         except ProtocolError as error:

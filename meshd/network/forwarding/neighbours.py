@@ -38,6 +38,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
 )
+from meshd.core.deadlines import DeadlineReporter
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
 from meshd.network.forwarding.callers import Callers
@@ -88,7 +89,7 @@ _LINK_CONTROL = frozenset((Hello, Bye, Instance, Heartbeat))
 """The types of the messages that concern the link itself, which no other machine receives."""
 
 
-class Neighbours:
+class Neighbours(DeadlineReporter):
     """State machine that opens and closes links according to the contact plan.
 
     It performs the handshake on each link, and turns frames received on ready links into
@@ -191,14 +192,15 @@ class Neighbours:
     # --- events -----------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        if isinstance(event, FrameReceived):
+        if type(event) is FrameReceived:
             return self._on_frame(event.link, event.frame, now)
-        if isinstance(event, StatementAccepted):
+        if type(event) is StatementAccepted:
             if corrections := self._passes.on_statement(event, now):
                 return corrections
             if not self._concerns(event, now):
                 return []
-        if isinstance(event, TimerFired):
+        self.report_deadline()
+        if type(event) is TimerFired:
             return self._wake(now)
         if isinstance(event, SkyRulesChanged):
             self.skies.ids_by_rules = event.plan_ids
@@ -352,10 +354,12 @@ class Neighbours:
         try:
             message = protocols.LINK.decode(frame)
         except ProtocolError as error:
+            self.report_deadline()
             return self._on_unreadable(neighbour, error, now)
         self._detector.on_frame(link, now)
         if neighbour.ready and type(message) not in _LINK_CONTROL:
             return [MessageReceived(link, neighbour.node, message)]
+        self.report_deadline()
         notes = self.clocks.on_hello(neighbour.node, message, now) if type(message) is Hello else []
         try:
             if isinstance(message, Hello):

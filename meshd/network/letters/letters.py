@@ -64,7 +64,7 @@ class Letters:
             case LetterTaken(number=number):
                 return self.mailbox.take(number)
             case PayloadArrived():
-                return self._on_payload(event, now) if event.port == LETTER_PORT else []
+                return self._on_payload(event, now)
             case PayloadLost():
                 self._receipts.on_packet_lost(event)
                 return self.outbox.on_packet_lost(event, now) if event.port == LETTER_PORT else []

@@ -134,7 +134,7 @@ class CertificateRenewals:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
-            case PayloadArrived() if event.port == RENEWAL_PORT:
+            case PayloadArrived():
                 return self._on_payload(event, now)
             case StatementAccepted(author=node, body=Presence() as presence) if node in self.held:
                 return self._on_presence(node, presence, now)

@@ -7,14 +7,9 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from meshd.core import (
-    BlobDamaged,
-    BlobsHeld,
-    BlobStored,
-    BlobUnwanted,
     ClockMeasured,
     Effect,
     Event,
-    HoldsChanged,
     LinkLost,
     LinkReady,
     NodeForgotten,
@@ -23,13 +18,13 @@ from meshd.core import (
     ProblemNoted,
     ProblemOccurred,
     ProblemsFound,
-    ReportJob,
     Started,
     StatementAccepted,
     StoreChanged,
     TimerFired,
     TrustRevoked,
 )
+from meshd.core.deadlines import DeadlineReporter
 from meshd.core.refusals import refusal
 from meshd.core.trust.certificates import due_at
 from meshd.core.trust.trust import Trust
@@ -45,7 +40,7 @@ from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import Revocations
 from protocols.codecs import HEALTH
 from protocols.errors import ProtocolError
-from protocols.health import HEALTH_PORT, PROBLEMS_MAX, HealthReport, ReportedProblem
+from protocols.health import PROBLEMS_MAX, HealthReport, ReportedProblem
 from protocols.record import Presence
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -84,7 +79,7 @@ _BLOCKED = {
 """The description of each reason for which commits can be blocked."""
 
 
-class Health:
+class Health(DeadlineReporter):
     """Reports this node's problems to the mesh, and keeps what is known of other nodes' problems.
 
     A node whose clock is far off, or whose certificate has expired, cannot send a report that is
@@ -116,6 +111,7 @@ class Health:
         self._others = Dossiers(self._me, router.steady, trust, self._listed_name)
         self._reporter = Reporter(self._me, router, gossip)
         self._links: set[NodeId] = set()
+        self._room_problems: list[tuple[str, str]] = []
         self._is_blocked = False
         self._is_urged = False
         """Whether the next review publishes a report, regardless of the backoff."""
@@ -182,22 +178,10 @@ class Health:
             case TimerFired():
                 return self._review(now)
             case PayloadArrived():
-                return self._on_notice(event, now) if event.port == HEALTH_PORT else []
+                return self._on_notice(event, now)
             case StatementAccepted():
                 is_news = self._on_statement(event, now)
-            case (
-                BlobStored()
-                | HoldsChanged()
-                | BlobsHeld()
-                | BlobUnwanted()
-                | BlobDamaged()
-                | ReportJob()
-            ):
-                is_news = self._check_room(now)
-            case LinkReady():  # No other event shows that the fetch of a program has failed.
-                is_news = self._check_room(now)
-                is_news |= self._on_link(event, now)
-            case LinkLost() | ClockMeasured():
+            case LinkReady() | LinkLost() | ClockMeasured():
                 is_news = self._on_link(event, now)
             case _:
                 self._on_rare_event(event, now)
@@ -212,6 +196,7 @@ class Health:
 
     def _review_by(self, at: Instant) -> None:
         self._review_at = at if self._review_at is None else min(at, self._review_at)
+        self.report_deadline()
 
     def _on_rare_event(self, event: Event, now: Instant) -> None:
         match event:
@@ -219,7 +204,6 @@ class Health:
                 self._own.restore(rows, now)
                 self._others.restore(rows)
                 self._others.forget_revoked()
-                self._check_room(now)
             case ProblemsFound(source=source, problems=problems):
                 self._own.set(source, problems, now)
             case ProblemOccurred(code=code, detail=detail):
@@ -244,23 +228,28 @@ class Health:
             self._compare_clocks(node, int(note.fields["ahead_s"]) * SECOND, now)
         elif note.code == EXPIRED:
             self._observe_certificate(node, now, is_refused=True)
-        self._check_room(now)
 
     # --- this node's room -------------------------------------------------------------------------
 
-    def _check_room(self, now: Instant) -> bool:
-        """Look at the blob store and the standing jobs, and return whether a problem changed."""
+    def check_room(self, now: Instant) -> None:
+        """Look for problems of the blob store and of the standing jobs.
+
+        The node calls this at the end of each event that has reached either of them.
+        """
         found = []
         percent = 100 * self._pins.size_bytes // self._store_bytes if self._store_bytes else 0
-        if percent >= (RELIEVED_PERCENT if self._own.has(FILLING) else FILLING_PERCENT):
+        if percent >= FILLING_PERCENT or (percent >= RELIEVED_PERCENT and self._own.has(FILLING)):
             size = f"{self._store_bytes / (1 << 20):,.0f} MiB"
             found.append(
                 (FILLING, f"{min(100, percent // 5 * 5)}% of the blob store of {size} is in use")
             )
-        for duty in self._member.view():
+        for duty in self._member.duties:
             if duty.problem:
                 found.append((duty.problem, f"the standing job {duty.row.order.spec.name!r} waits"))
-        return self._own.set("room", found, now)
+        if found != self._room_problems:
+            self._room_problems = found
+            if self._own.set("room", found, now):
+                self._review_by(now + GATHER_NS)
 
     # --- what this node observes in others --------------------------------------------------------
 
@@ -410,8 +399,9 @@ class Health:
 
     def _review(self, now: Instant) -> list[Effect]:
         """Publish the report if it is due, store what has changed, and set the next review."""
+        self.check_room(now)
         self._review_at = None
-        self._check_room(now)
+        self.report_deadline()
         self._own.forget_expired(now)
         if now >= self._sweep_at:
             self._others.forget_expired(now)

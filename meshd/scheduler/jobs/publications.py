@@ -29,6 +29,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.core.deadlines import DeadlineReporter
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
@@ -110,7 +111,7 @@ class _Copy:
     """The reason why a blob could not be fetched, or "" if none has failed."""
 
 
-class Publications:
+class Publications(DeadlineReporter):
     """Publishes the outputs of accepted runs, copies those of others, and settles both."""
 
     def __init__(
@@ -135,15 +136,16 @@ class Publications:
         return self.unsettled.retries.next_deadline()
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if type(event) is ShardFinished:
+            return self._on_finished(event, now)
+        self.report_deadline()
         match event:
-            case PayloadArrived(port=port):
-                return self._on_payload(event, now) if port == FILE_PORT else []
+            case PayloadArrived():
+                return self._on_payload(event, now)
             case RunReleased(run=run):
                 return self._on_released(run, now)
             case BlobStored() | BlobFailed():
                 return self._on_fetched(event, now) if self._copies else []
-            case ShardFinished():
-                return self._on_finished(event, now)
             case Started(rows=rows):
                 return self._restore(rows, now)
             case _:

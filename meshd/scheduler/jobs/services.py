@@ -237,7 +237,9 @@ class Services:
         self._services: dict[str, Service] = {}
         self._jobs: dict[JobId, Service] = {}
         """The service to which each running turn or warm standby job belongs, by job id."""
-        scheduler.coordinator.store.service_turns = self._jobs.keys()
+        self.turns = self._jobs.keys()
+        """A live view of the jobs that are turns or standbys, whose reports this machine needs."""
+        scheduler.coordinator.store.service_turns = self.turns
 
     def view(self) -> tuple[Service, ...]:
         """Return all services, including stopped ones. The caller must not modify them."""

@@ -58,7 +58,6 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import image_for
 from protocols.standing import (
-    ORDER_PORT,
     OUTCOME_PORT,
     ResultsCollected,
     StandingMessage,
@@ -111,6 +110,8 @@ class StandingMember:
         self._pace = router.pace
         self._courier = standing_courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
+        self.duties = self._duties.values()
+        """A live view of the standing jobs, for a caller that needs no copy."""
         self.retries: RetryQueue[tuple[NodeId, JobId], StandingMessage] = RetryQueue(
             self._courier, ANSWER_BACKOFF
         )
@@ -121,6 +122,12 @@ class StandingMember:
     def view(self) -> tuple[Duty, ...]:
         """Return the standing jobs that this node runs. The caller must not modify them."""
         return tuple(self._duties.values())
+
+    def follows(self, report: ReportJob) -> bool:
+        """Return whether a report is about a task, or ends a job that may have kept a file."""
+        if report.what in ENDS:
+            return True
+        return bool(self._duties) and any(report.job in duty.running for duty in self.duties)
 
     def next_deadline(self) -> Instant | None:
         times: list[Instant | None] = [self.retries.next_deadline()]
@@ -135,7 +142,7 @@ class StandingMember:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case PayloadArrived():
-                return self._on_payload(event, now) if event.port == ORDER_PORT else []
+                return self._on_payload(event, now)
             case Started():
                 return self._restore(event, now)
             case ReportJob(job=job, what=what) if what in ENDS and not is_task(job):

@@ -64,7 +64,6 @@ from protocols.record import Presence
 from protocols.reservations import without_reservations
 from protocols.standing import (
     ORDER_PORT,
-    OUTCOME_PORT,
     OUTCOMES_MAX,
     FileOutcome,
     ResultsCollected,
@@ -135,7 +134,7 @@ class StandingOrigin:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
-            case PayloadArrived() if event.port == OUTCOME_PORT:
+            case PayloadArrived():
                 return persist_first(self._on_payload(event, now))
             case StatementAccepted(author=node, body=Presence()):
                 self._on_presence(node, now)
