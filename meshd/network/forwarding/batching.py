@@ -283,7 +283,8 @@ class PayloadBatcher:
                 parts = protocols.PARCEL.decode(packet.payload).parts
             except ProtocolError as error:
                 return [refusal(source, error)]
-        hops, arrived = zip(*[(hop.node, hop.arrived_at) for hop in packet.hops], strict=True)
+        hops = tuple([hop.node for hop in packet.hops])
+        arrived = tuple([hop.arrived_at for hop in packet.hops])
         journey = (packet.sent_at, hops, arrived, packet.haul.behind_ns if packet.haul else 0)
         return [
             PayloadArrived(part.packet, source, part.port, part.payload, *journey) for part in parts
