@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
+from statistics import median
 from typing import Annotated
 
 import typer
@@ -20,7 +22,7 @@ from meshd.host.adapters.terminal import (
 from protocols.errors import InputError, MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
-from sim.fuzz.campaign import CampaignResult, run_campaign
+from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
@@ -33,6 +35,9 @@ from sim.scenario.files import read_scenario, to_toml
 
 FAULTS_LISTED = 4
 """Number of the faults that a capability never met which the text report names. JSON has all."""
+
+COSTS_LISTED = 5
+"""Number of the costliest seeds that the text report names. JSON has every seed."""
 
 Seeds = Annotated[
     int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
@@ -222,6 +227,8 @@ def _show(
     print_fields(list(rows.items()))
     if campaign.faults:
         print_fields(sorted(campaign.faults.items()))
+    if campaign.costs:
+        _show_costs(campaign.costs)
     print_line("sometimes (seeds that reached the state)")
     print_fields([(name, campaign.reached.get(name, 0)) for name in goals])
     print_line("waivers (seeds in which one excused a failed check)")
@@ -237,6 +244,19 @@ def _show(
         print_line(f"  meshsim history --seed {seed}")
     if not campaign.failed and not missing:
         print_verdict("every invariant held", good=True)
+
+
+def _show_costs(costs: list[SeedCost]) -> None:
+    times = [cost.cpu_seconds for cost in costs]
+    print_line(
+        f"costliest seeds (CPU time: {sum(times):.1f} s in all, median {median(times):.1f} s)"
+    )
+    costliest = sorted(costs, key=lambda cost: -cost.cpu_seconds)[:COSTS_LISTED]
+    rows = [
+        (f"seed {cost.seed}", f"{cost.cpu_seconds:.1f} s, {cost.events:,} events, {cost.shape}")
+        for cost in costliest
+    ]
+    print_fields(rows)
 
 
 def _show_pairs(unmet: dict[str, list[str]]) -> None:
@@ -262,6 +282,8 @@ def _as_json(
         "seeds": campaign.seeds,
         "rerun": campaign.rerun,
         "wall_seconds": round(wall_s, 3),
+        "cpu_seconds": round(sum(cost.cpu_seconds for cost in campaign.costs), 3),
+        "costs": [asdict(cost) for cost in sorted(campaign.costs, key=lambda cost: cost.seed)],
         "events": campaign.events,
         "checks": campaign.checks,
         "faults": dict(sorted(campaign.faults.items())),

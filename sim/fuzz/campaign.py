@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
@@ -18,6 +19,16 @@ from sim.fuzz.seed_run import SeedResult, run_seed
 
 SEEDS_PER_TASK = 10
 """Number of seeds sent to a worker process at a time. A second process repeats the last one."""
+
+
+@dataclass(frozen=True, slots=True)
+class SeedCost:
+    """The CPU time and the events that one seed took, with the shape of its mesh."""
+
+    seed: int
+    cpu_seconds: float
+    events: int
+    shape: str
 
 
 @dataclass(slots=True)
@@ -39,6 +50,8 @@ class CampaignResult:
     rerun: int = 0
     """Number of seeds that were run in two processes to check determinism."""
     failed: list[SeedResult] = field(default_factory=list)
+    costs: list[SeedCost] = field(default_factory=list)
+    """The cost of each seed, without the repetitions that check determinism."""
 
     def add(self, result: SeedResult) -> None:
         self.seeds += 1
@@ -49,6 +62,8 @@ class CampaignResult:
         self.pairs.update(product(result.capabilities, result.faults))
         self.checks += result.checks
         self.events += result.events
+        cost = SeedCost(result.seed, round(result.cpu_s, 3), result.events, result.shape)
+        self.costs.append(cost)
         if result.violated:
             self.failed.append(result)
             self.failed.sort(key=lambda failure: failure.seed)
@@ -124,4 +139,11 @@ def _pool(number: int) -> ProcessPoolExecutor:
 
 
 def run_seeds(seeds: Iterable[int]) -> list[SeedResult]:
-    return [run_seed(seed) for seed in seeds]
+    return [_run_timed(seed) for seed in seeds]
+
+
+def _run_timed(seed: int) -> SeedResult:
+    began = time.process_time()
+    result = run_seed(seed)
+    result.cpu_s = time.process_time() - began
+    return result

@@ -39,6 +39,8 @@ class SeedResult:
     """The capabilities that the run exercised, as named in `sim.fuzz.pairs`."""
     waivers: dict[str, int] = field(default_factory=dict)
     """Number of failed checks that each waiver excused."""
+    cpu_s: float = field(default=0.0, compare=False)
+    """CPU time that a campaign took for the seed, including the imports that it needed first."""
 
 
 def run_seed(seed: int) -> SeedResult:

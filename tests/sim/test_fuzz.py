@@ -221,6 +221,17 @@ def test_a_failing_seed_is_named_before_the_campaign_ends(monkeypatch):
     assert "seed 19 failed: an accepted job is on disk" in result.stderr
 
 
+def test_the_report_ranks_seeds_by_cost_and_counts_no_repetition(monkeypatch):
+    times = ((2, 30.0), (1, 1.0), (3, 2.0), (3, 2.5))
+    results = [SeedResult(seed, events=9, shape="ring", cpu_s=cpu_s) for seed, cpu_s in times]
+    monkeypatch.setattr("sim.fuzz.campaign._run_all", lambda seeds, jobs: results)
+    text = CliRunner().invoke(app, ["swarm"]).stdout
+    assert "33.0 s in all, median 2.0 s)\nseed 2  30.0 s, 9 events, ring\nseed 3" in text
+    report = msgspec.json.decode(CliRunner().invoke(app, ["swarm", "--json"]).stdout)
+    assert report["cpu_seconds"] == 33.0
+    assert report["costs"][0] == {"seed": 1, "cpu_seconds": 1.0, "events": 9, "shape": "ring"}
+
+
 def test_a_clock_set_back_runs_at_half_speed_until_it_is_there_again():
     clock = SkewedClock(since=100 * SECOND, offset_ns=-5 * SECOND, shown=100 * SECOND)
     for true_s, shown_s in ((102, 101), (110, 105), (112, 107)):
