@@ -16,6 +16,8 @@ from functools import partial
 from math import inf, log
 from typing import Literal, NamedTuple, TypeAlias
 
+import msgspec
+
 from meshd.base.send_queue import SendQueue
 from meshd.orbits.contacts.access_profile import AccessLink, AccessState
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, Contact, ContactPlan
@@ -373,7 +375,7 @@ class Link:
         return backlog_ns * self.channel.rate_at(now, side) / (8 * SECOND)
 
 
-class Transmission(NamedTuple):
+class Transmission(msgspec.Struct, frozen=True, gc=False):
     """The timing of one frame: its first bit leaves at `depart`, its last bit arrives at
     `arrive`.
     """

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import zlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import TypeAlias
 
@@ -72,11 +72,10 @@ class Trace:
         return self._hash.hexdigest()
 
     def add_event(self, at: Instant, node: int, event: Event) -> None:
-        self._add(at, node, "<", event)
+        self._add(at, node, "<", (event,))
 
     def add_effects(self, at: Instant, node: int, effects: list[Effect]) -> None:
-        for effect in effects:
-            self._add(at, node, ">", effect)
+        self._add(at, node, ">", effects)
 
     def type_code(self, direction: str, kind: type) -> int:
         """Return the code of an event type (direction "<") or an effect type (direction ">").
@@ -107,19 +106,20 @@ class Trace:
             self.sink(bytes(self._buffer))
         self._buffer.clear()
 
-    def _add(self, at: Instant, node: int, direction: str, what: Event | Effect) -> None:
-        self.count += 1
-        kind = type(what)
-        code = self._codes.get((direction, kind)) or self.type_code(direction, kind)
-        if type(what) is FrameReceived or type(what) is SendFrame:
-            self.add_entry(at, node, code, what.link, what.frame)
-        elif kind is TimerFired:
-            self.add_entry(at, node, code, 0)
-        else:
-            self.add_entry(at, node, code, 0, self._body(what))
-        if self._lines_max:
-            line = f"{at / SECOND:.9f} {node} {direction} {what!r}"
-            self.lines.append(line[:LINE_CHARACTERS_MAX])
+    def _add(self, at: Instant, node: int, direction: str, items: Sequence[Event | Effect]) -> None:
+        self.count += len(items)
+        for what in items:
+            kind = type(what)
+            code = self._codes.get((direction, kind)) or self.type_code(direction, kind)
+            if type(what) is FrameReceived or type(what) is SendFrame:
+                self.add_entry(at, node, code, what.link, what.frame)
+            elif kind is TimerFired:
+                self.add_entry(at, node, code, 0)
+            else:
+                self.add_entry(at, node, code, 0, self._body(what))
+            if self._lines_max:
+                line = f"{at / SECOND:.9f} {node} {direction} {what!r}"
+                self.lines.append(line[:LINE_CHARACTERS_MAX])
 
     def _body(self, what: Event | Effect) -> bytes:
         """Encode an event or effect other than a frame or timer event.

@@ -75,19 +75,19 @@ class ResourceBounds(Invariant):
         """The bit mask of each host's machines that have been reached since they were last read."""
 
     def after_event(self, host: Host, step: Step) -> None:
-        node = host.running
         parts = step.parts | self._unread.pop(host.index, 0)
         if not step.effects and type(step.event) is not FrameReceived:
             self._unread[host.index] = parts
             return
         readers = _readers_of(parts)
-        if parts & BLOBS and (fetches := len(node.blobs.fetches())):
+        if parts & BLOBS and (fetches := len(host.running.blobs.fetches())):
             # Inspecting hundreds of fetches after each of their events would take quadratic time.
             if host.handled % (1 + fetches // FETCHES_PER_EVENT) == 0:
                 readers = (*readers, _fetches)
             else:
                 self._unread[host.index] = BLOBS
-        _check_limits(host, readers)
+        if readers:
+            _check_limits(host, readers)
         host.handled += 1
         if host.handled % SUM_CHECK_EVERY == 0:
             check_running_sums(host)

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import filterfalse, takewhile
+from itertools import compress, filterfalse, takewhile
+from operator import attrgetter, ne
 from typing import Any, Generic, TypeVar
 
 from meshd.core import Effect, Persist, ReportJob
@@ -17,7 +18,7 @@ from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
+from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW, Phase
 from protocols.types import JobId
 
 Key = TypeVar("Key")
@@ -65,16 +66,29 @@ def _missing_keys(table: dict[Key, Any], known: dict[Key, Any], count: int) -> l
 class JobTable(Generic[Entry]):
     """Selects the entries of a table by job id that an event may have changed.
 
-    An entry is selected after every event until it has been seen as ended. From then on it is
-    selected when an effect names it, and otherwise in turn, which finds a change that the node
-    has not reported.
+    Until an entry has been seen as ended, it is compared with a snapshot after every event, and is
+    selected if it differs. From then on it is selected in turn, which finds a change that the node
+    has not reported. Any entry is also selected when an effect names it.
+
+    Args:
+        has_ended: Returns whether an entry is final.
+        read: Returns the fields of an entry that the checks read.
+        snapshot: Returns a copy of those fields, or None to select the entry after the next event.
     """
 
-    def __init__(self, has_ended: Callable[[Entry], bool]) -> None:
+    def __init__(
+        self,
+        has_ended: Callable[[Entry], bool],
+        read: Callable[[Entry], object],
+        snapshot: Callable[[Entry], object],
+    ) -> None:
         self._has_ended = has_ended
+        self._read = read
+        self._snapshot = snapshot
         self.known: dict[JobId, None] = {}
         """The ids that were in the table after the last event, as an ordered set."""
-        self._open: list[JobId] = []
+        self._open: dict[JobId, object] = {}
+        """The snapshot of each entry that has not been seen as ended."""
         self._turns: deque[JobId] = deque()
         """The ids that are still to be reread in this round."""
 
@@ -85,18 +99,46 @@ class JobTable(Generic[Entry]):
         added, removed = key_changes(table, self.known)
         for name in removed:
             del self.known[name]
+            self._open.pop(name, None)
         self.known.update(dict.fromkeys(added))
-        names = (*self._open, *added, *named, *self._next_turns())
+        if len(table) <= ENDED_PER_EVENT:
+            self._open = dict.fromkeys(table)
+            return table, removed
+        self._open.update(dict.fromkeys(added))
+        names = (*self._changed(table), *named, *self._next_turns())
         selected = {name: table[name] for name in names if name in table}
-        self._open = [name for name, entry in selected.items() if not self._has_ended(entry)]
+        for name, entry in selected.items():
+            if self._has_ended(entry):
+                self._open.pop(name, None)
+            else:
+                self._open[name] = self._snapshot(entry)
         return selected, removed
 
+    def _changed(self, table: dict[JobId, Entry]) -> Iterable[JobId]:
+        """Return the open entries that differ from their snapshots, without a loop in Python."""
+        fields = map(self._read, map(table.__getitem__, self._open))
+        return compress(self._open, map(ne, fields, self._open.values()))
+
     def _next_turns(self) -> Iterable[JobId]:
-        if len(self.known) <= len(self._open) + ENDED_PER_EVENT:
-            return self.known
-        if len(self._turns) < ENDED_PER_EVENT:
-            self._turns.extend(self.known)
-        return [self._turns.popleft() for _ in range(ENDED_PER_EVENT)]
+        if len(self._turns) < ENDED_PER_EVENT and len(self.known) > len(self._open):
+            self._turns.extend(filterfalse(self._open.__contains__, self.known))
+        return [self._turns.popleft() for _ in range(min(len(self._turns), ENDED_PER_EVENT))]
+
+
+_read_job = attrgetter("row", "state", "split", "shards", "failed")
+"""Returns the fields of a job that the checks read."""
+
+_read_replica = attrgetter("raft.hard_state", "raft.is_leader")
+"""Returns the immutable fields of a replica whose change calls for a check."""
+
+
+def _job_snapshot(job: ActiveJob) -> object:
+    """Return a copy of what `_read_job` returns, or None if the job's checks need every event."""
+    has_inputs = job.staged and any(row.phase is not Phase.WAITING for row in job.shards)
+    is_confined = bool(job.row.spec.placement.operator)
+    if has_inputs or is_confined or job.split is not None or job.state is JobState.ENDING:
+        return None
+    return job.row, job.state, job.split, list(job.shards), set(job.failed)
 
 
 @dataclass(slots=True)
@@ -104,7 +146,10 @@ class Work:
     """The jobs of a node that an event may have changed."""
 
     jobs: dict[JobId, ActiveJob] = field(default_factory=dict)
-    """The jobs to check among those that the node coordinates. All that have not ended are here."""
+    """The jobs to check among those that the node coordinates.
+
+    A check that reads a further field of them must add it to `_read_job` and `_job_snapshot`.
+    """
     dropped: list[JobId] = field(default_factory=list)
     """The jobs that the node has ceased to coordinate."""
     replicas: dict[JobId, ReplicatedJob] = field(default_factory=dict)
@@ -114,8 +159,12 @@ class WorkWatch:
     """Follows the tables of jobs and of replicas of one node, from its start to its crash."""
 
     def __init__(self) -> None:
-        self._jobs = JobTable[ActiveJob](lambda job: job.has_ended and job.state is JobState.ENDED)
-        self._replicas = JobTable[ReplicatedJob](lambda replica: replica.raft.is_job_ended)
+        self._jobs = JobTable[ActiveJob](
+            lambda job: job.has_ended and job.state is JobState.ENDED, _read_job, _job_snapshot
+        )
+        self._replicas = JobTable[ReplicatedJob](
+            lambda replica: replica.raft.is_job_ended, _read_replica, _read_replica
+        )
 
     def all_work(self, scheduler: Scheduler) -> Work:
         """Return every job and every replica of the node, whether it has ended or not."""

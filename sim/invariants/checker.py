@@ -7,12 +7,15 @@ every failure carries an error code.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeAlias
 
 import protocols
 from meshd.core import (
     BlobRejected,
+    BootstrapAddressChanged,
     CloseLink,
     Effect,
     Event,
@@ -22,12 +25,14 @@ from meshd.core import (
     LinkUp,
     Note,
     PayloadLost,
+    PlanLoaded,
     ReportJob,
     SendFrame,
     ShardFinished,
     Started,
     TimerFired,
 )
+from meshd.node.node import NodeConfig
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.states import JobStatus
@@ -83,7 +88,50 @@ SCHEDULER = 1 << Part.SCHEDULER
 NO_WORK = Work()
 """The jobs to check after an event that cannot have changed any."""
 
+SETUP_EVENTS = frozenset((Started, PlanLoaded, BootstrapAddressChanged))
+"""The types of the events that can change which invariants concern a host."""
+
+CODED_EFFECTS = (CloseLink, PayloadLost, Note, ReportJob)
+"""The types of the effects that can carry an error code."""
+
 Hook: TypeAlias = Callable[..., None]
+
+StepKind: TypeAlias = tuple[int, type, bytes, frozenset[Trigger]]
+"""The machines that a step has reached, its type of event, its received tag and its results."""
+
+
+class HookTable(dict[StepKind, list[Hook]]):
+    """The `after_event` methods that each kind of step triggers, found when it first occurs."""
+
+    def __init__(self, invariants: Sequence[Invariant]) -> None:
+        self.invariants = [
+            each for each in invariants if type(each).after_event is not Invariant.after_event
+        ]
+
+    def __missing__(self, kind: StepKind) -> list[Hook]:
+        parts, event, tag, results = kind
+        machines = (part for part in Part if parts >> part & 1)
+        causes: set[Trigger] = {*machines, event, tag, *results}
+        is_heartbeat = _is_heartbeat(event, tag, results - {Work})
+        hooks = self[kind] = []
+        for each in self.invariants:
+            sees_all = not each.triggers and (each.sees_heartbeats or not is_heartbeat)
+            if sees_all or not causes.isdisjoint(each.triggers):
+                hooks.append(each.after_event)
+        return hooks
+
+
+@dataclass(slots=True)
+class CheckedHost:
+    """The checker's state for one host."""
+
+    hooks: HookTable
+    """The checks of the invariants that concern the host."""
+    config: NodeConfig | None = None
+    """The configuration for which `hooks` was chosen, or None if it must be chosen anew."""
+    events: int = 0
+    """The number of events that the host has handled."""
+    watch: WorkWatch = field(default_factory=WorkWatch)
 
 
 class InvariantChecker:
@@ -112,20 +160,20 @@ class InvariantChecker:
         self._invariants: list[Invariant] = [
             invariant(self.reached, verifier) for invariant in INVARIANTS
         ]
-        self._after_event: dict[tuple[int, type, bytes, frozenset[Trigger]], list[Hook]] = {}
-        """The checks for each combination of machines, event, received tag and results so far."""
+        self._all_hooks = all_hooks = HookTable(self._invariants)
+        self._hook_tables: dict[tuple[Invariant, ...], HookTable] = {}
+        """The table that is shared by the hosts which the same invariants concern."""
         self._on_effect: dict[Trigger, list[Hook]] = {}
         """The checks for each type of effect, or tag of a sent frame, that has occurred so far."""
-        self._watches: defaultdict[int, WorkWatch] = defaultdict(WorkWatch)
-        self._events: Counter[int] = Counter()
-        """The number of events that each host has handled."""
+        self._hosts: defaultdict[int, CheckedHost] = defaultdict(partial(CheckedHost, all_hooks))
         self.checks = 0
 
     # --- events ---------------------------------------------------------------------------------
 
     def before_event(self, host: Host, event: Event, now: Instant) -> None:
         """Check that the simulator may deliver this event: time, node and link must be valid."""
-        require(now >= self._now, "time never goes back", now, self._now)
+        if now < self._now:
+            require(False, "time never goes back", now, self._now)
         self._now = now
         self._tag = b""
         self._message = None
@@ -167,8 +215,11 @@ class InvariantChecker:
         Call this before the node is asked for its next deadline, which resets the reached machines.
         """
         node = host.running
-        events = self._events[host.index] = self._events[host.index] + 1
-        parts = node.touched if events % AUDIT_EVERY else ALL_PARTS
+        checked = self._hosts[host.index]
+        checked.events += 1
+        if checked.config is not host.config or type(event) in SETUP_EVENTS:
+            self._choose_hooks(host, checked, event)
+        parts = node.touched if checked.events % AUDIT_EVERY else ALL_PARTS
         results: set[Trigger] = set()
         sent = []
         for effect in effects:
@@ -180,36 +231,30 @@ class InvariantChecker:
                 results.add(type(effect))
         work = None
         if parts & SCHEDULER or ReportJob in results:
-            work = self._watches[host.index].after_event(node.scheduler, effects)
+            work = checked.watch.after_event(node.scheduler, effects)
         if work is not None:
             results.add(Work)
-        key = (parts, type(event), self._tag, frozenset(results))
-        hooks = self._after_event.get(key)
-        if hooks is None:
-            hooks = self._after_event[key] = self._event_hooks(*key)
+        kinds = frozenset(results)
+        hooks = checked.hooks[parts, type(event), self._tag, kinds]
         now = self._now
         local_time = host.local_time(now)
-        step = Step(event, self._message, effects, sent, parts, work or NO_WORK, local_time, now)
+        work = work or NO_WORK
+        step = Step(event, self._message, effects, kinds, sent, parts, work, local_time, now)
         for check in hooks:
             check(host, step)
         self.checks += len(hooks) + 1
         if ReportJob in results:
             self._note_identities(host, effects)
 
-    def _event_hooks(
-        self, parts: int, event: type, tag: bytes, results: frozenset[Trigger]
-    ) -> list[Hook]:
-        """Return the `after_event` methods of the invariants that one kind of step triggers."""
-        machines = (part for part in Part if parts >> part & 1)
-        causes: set[Trigger] = {*machines, event, tag, *results}
-        is_heartbeat = _is_heartbeat(event, tag, results - {Work})
-        return [
-            each.after_event
-            for each in self._invariants
-            if type(each).after_event is not Invariant.after_event
-            if _is_triggered(each.triggers, causes)
-            if each.triggers or each.sees_heartbeats or not is_heartbeat
-        ]
+    def _choose_hooks(self, host: Host, checked: CheckedHost, event: Event) -> None:
+        """Choose the invariants that check a host: all for a setup event, and then its own."""
+        if type(event) in SETUP_EVENTS:
+            checked.hooks = self._all_hooks
+            checked.config = None
+            return
+        own = tuple(each for each in self._all_hooks.invariants if each.concerns(host))
+        checked.hooks = self._hook_tables.setdefault(own, HookTable(own))
+        checked.config = host.config
 
     def _note_identities(self, host: Host, effects: Sequence[Effect]) -> None:
         jobs = host.running.scheduler.coordinator.store.jobs
@@ -223,8 +268,8 @@ class InvariantChecker:
         bit rate.
         """
         key = (link.id, side)
-        free = ride.depart >= self._free_at.get(key, 0)
-        require(free, "a link carries no more than its rate", link.id, ride)
+        if ride.depart < self._free_at.get(key, 0):
+            require(False, "a link carries no more than its rate", link.id, ride)
         took = (size + LENGTH_BYTES) * 8 * SECOND / link.channel.rate_at(ride.depart, side)
         self._free_at[key] = ride.depart + int(took)
         self.checks += 1
@@ -232,15 +277,16 @@ class InvariantChecker:
     def on_frame_arrived(self, path: LinkChannel, ride: Transmission) -> None:
         """Check that a frame departed during its contact, and did not travel faster than light."""
         due = ride.depart + path.light_time(ride.depart)
-        require(ride.arrive >= due, "nothing is faster than light", ride, due)
-        require(
-            path.open_at(ride.depart), "no frame departs outside its contact", ride, path.finish
-        )
+        if ride.arrive < due:
+            require(False, "nothing is faster than light", ride, due)
+        if not path.open_at(ride.depart):
+            require(False, "no frame departs outside its contact", ride, path.finish)
 
     def on_killed(self, host: Host) -> None:
         """Forget the links of a node that has crashed, and notify all invariants of the crash."""
         self._lives.pop(host.index, None)
-        self._watches.pop(host.index, None)
+        if host.index in self._hosts:
+            self._hosts[host.index].watch = WorkWatch()
         self._up.difference_update((host.index, link) for link in self._links.pop(host.index, ()))
         for invariant in self._invariants:
             invariant.on_killed(host)
@@ -279,8 +325,9 @@ class InvariantChecker:
             host = simulator.hosts_by_index[index]
             if host.node is None:
                 continue
-            work = self._watches[index].all_work(host.node.scheduler)
-            step = Step(TimerFired(), None, (), (), ALL_PARTS, work, host.local_time(now), now)
+            work = self._hosts[index].watch.all_work(host.node.scheduler)
+            local_time = host.local_time(now)
+            step = Step(TimerFired(), None, (), frozenset(), (), ALL_PARTS, work, local_time, now)
             for invariant in self._invariants:
                 invariant.audit(host, step)
 
@@ -304,9 +351,11 @@ class InvariantChecker:
         for check in hooks:
             check(host, effect)
         self.checks += len(hooks) + 1
+        if kind in CODED_EFFECTS:
+            self._check_coded(host, effect)
+
+    def _check_coded(self, host: Host, effect: Effect) -> None:
         match effect:
-            case SendFrame():
-                pass  # Most effects are frames, and they need none of the comparisons below.
             case CloseLink(link=link, code=code):
                 self._up.discard((host.index, link))
                 require(code != "", "every refusal has a code", effect)
@@ -322,7 +371,7 @@ class InvariantChecker:
             each.on_effect
             for each in self._invariants
             if type(each).on_effect is not Invariant.on_effect
-            if _is_triggered(each.effect_triggers, {kind})
+            if not each.effect_triggers or kind in each.effect_triggers
         ]
 
     def _report(self, host: Host, report: ReportJob) -> None:
@@ -347,10 +396,6 @@ class InvariantChecker:
         """Return whether a lost disk excuses a repeated report, as for a restored task's job."""
         is_restored = is_task(job) and "jobs" in host.waived
         return self._amnesia.excuses(job) or waive(self.reached, Waiver.RESTORED_JOB, is_restored)
-
-
-def _is_triggered(triggers: Collection[Trigger], causes: set[Trigger]) -> bool:
-    return not triggers or not causes.isdisjoint(triggers)
 
 
 def _is_heartbeat(event: type, tag: bytes, results: frozenset[Trigger]) -> bool:

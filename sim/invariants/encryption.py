@@ -55,7 +55,7 @@ class PayloadSecrecy(Invariant):
 
     def _note_presence(self, record: Record) -> None:
         """Exempt the author of a presence without encryption, which a faulty node may sign."""
-        if _ENCODED_FEATURE not in record.statement:
+        if _ENCODED_FEATURE not in record.statement and b"presence" in record.statement:
             with suppress(ProtocolError):
                 statement = decode_entry(record).statement
                 if isinstance(statement.body, Presence):

@@ -64,6 +64,9 @@ class EnergyConservation(Invariant):
     def __post_init__(self) -> None:
         self._batteries: dict[int, BatteryModel] = {}
 
+    def concerns(self, host: Host) -> bool:
+        return host.config.work.craft is not None
+
     def after_event(self, host: Host, step: Step) -> None:
         craft = host.config.work.craft
         if craft is None:

@@ -96,6 +96,9 @@ class QuietGaps(Invariant):
         self._former: dict[tuple[NodeId, JobId, int], Host] = {}
         """The coordinator of each shard that a node still holds, although its lease has expired."""
 
+    def concerns(self, host: Host) -> bool:
+        return host.running.router.plan is not None
+
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
         event = step.event
@@ -112,18 +115,24 @@ class QuietGaps(Invariant):
         if type(step.message) is Hello or _ended_links(step):
             self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
-            self._check_effect(host, effect, local_time)
-        self._check_former_holder(host, local_time)
+            if type(effect) in (Note, ReportJob, PayloadLost):
+                self._check_effect(host, effect, local_time)
+        if self._former:
+            self._check_former_holder(host, local_time)
         if type(event) is LinkUp and host.id in self._gap_until:
             self._gap_until[host.id] = 0  # The gap is over, whatever any node's clock says.
         if type(event) in (TimerFired, LinkDown):
             self._track_gap(host, node, local_time)
         self._track_silent_nodes(step.now)
         if type(event) is TimerFired:
-            self._check_guardians(host, node, local_time)
-            for held in node.forwarder.tables().custody.packets.values() if self._gap_until else ():
-                if held.packet.source == host.id and held.packet.port in SCHEDULER_PORTS:
-                    self._count(host, held.packet.destination, held.packet.id, local_time)
+            self._after_timer(host, node, local_time)
+
+    def _after_timer(self, host: Host, node: Node, now: Instant) -> None:
+        if self._fault_at is None and not self._has_crashed:  # Later offences are excused.
+            self._check_guardians(host, node, now)
+        for held in node.forwarder.tables().custody.packets.values() if self._gap_until else ():
+            if held.packet.source == host.id and held.packet.port in SCHEDULER_PORTS:
+                self._count(host, held.packet.destination, held.packet.id, now)
 
     def on_killed(self, host: Host) -> None:
         self._has_crashed = self._may_lose_offers = True
@@ -149,7 +158,9 @@ class QuietGaps(Invariant):
         lost = [self._peers.pop((host.id, link), None) for link in _ended_links(step)]
         lost += [event.node] if type(event) is LinkFailed else []
         is_impaired = host.backlog or host.waived or node.router.outages.schedules
-        return bool(is_impaired) or any(
+        if is_impaired or not lost:
+            return bool(is_impaired)
+        return any(
             node.neighbours.wants_standing_link(peer)
             or (
                 (node.router.contact_end(peer, now) or now) > now + EDGE_NS
@@ -235,9 +246,9 @@ class QuietGaps(Invariant):
     def _check_guardians(self, host: Host, node: Node, now: Instant) -> None:
         for job, replica in node.scheduler.replicator.live.items():
             raft = replica.raft
-            if raft.is_candidate and not self._has_crashed:
+            if raft.is_candidate:
                 self._offend("no election begins because of a planned gap", host, job, now)
-            if raft.is_leader and not self._has_crashed:
+            if raft.is_leader:
                 members = set(raft.hard_state.members)
                 if not self._guardians.get(job, members) <= members:
                     self._offend("no guardian is replaced because of a planned gap", host, job, now)
@@ -273,6 +284,8 @@ def _is_explained(name: str, suspect: NodeId | None, at: Instant, missed: list[M
 
 
 def _ended_links(step: Step) -> list[LinkId]:
+    if type(step.event) is not LinkDown and CloseLink not in step.results:
+        return []
     ends = (step.event, *step.effects)
     return [each.link for each in ends if isinstance(each, LinkDown | CloseLink)]
 

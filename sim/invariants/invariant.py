@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar, TypeAlias
 
+import msgspec
+
 from meshd.core import Effect, Event, SendFrame
 from meshd.node.subscribers import Part
 from protocols import LinkMessage
@@ -41,14 +43,15 @@ def require(holds: bool, invariant: str, *about: object) -> None:
         raise Violation(f"{invariant}: {', '.join(map(str, about))}" if about else invariant)
 
 
-@dataclass(slots=True)
-class Step:
+class Step(msgspec.Struct):
     """An event that a node has handled, and the effects that it returned."""
 
     event: Event
     message: LinkMessage | None
     """The decoded message if the event is a received packet, batch of gossip records or hello."""
     effects: Sequence[Effect]
+    results: frozenset[Trigger]
+    """The types of the effects and the tags of the sent frames, which save a search of them."""
     sent: Sequence[tuple[SendFrame, LinkMessage]]
     """The frames that carry a packet, an answer to one or a listing, with their messages."""
     parts: int
@@ -89,6 +92,14 @@ class Invariant:
 
     def __post_init__(self) -> None:
         """Create the records that the invariant keeps."""
+
+    def concerns(self, host: Host) -> bool:
+        """Return whether `after_event` has anything to check at a host, such as a battery.
+
+        The answer holds until the host's configuration changes or it handles one of the checker's
+        `SETUP_EVENTS`. Those events are passed to `after_event` whatever the answer is.
+        """
+        return True
 
     def after_event(self, host: Host, step: Step) -> None:
         """Check a node after it has handled an event."""

@@ -157,15 +157,14 @@ class LeaseSafety(Invariant):
 
     def __post_init__(self) -> None:
         self._seen: defaultdict[int, dict[JobId, SeenJob]] = defaultdict(dict)
-        self._taken: set[tuple[NodeId, Lease]] = set()
-        """Every lease that any node has ever accepted, as (holder, lease)."""
+        self._taken: defaultdict[NodeId, set[Lease]] = defaultdict(set)
+        """Every lease that each node has ever accepted."""
 
     def after_event(self, host: Host, step: Step) -> None:
         scheduler = host.running.scheduler
         if auctions := scheduler.coordinator.broker.auctions:
             self.reached["nodes were asked when they could start"] += auctions
-        for lease in scheduler.runner.held:
-            self._taken.add((host.id, lease))
+        self._taken[host.id].update(scheduler.runner.held)
         seen = self._seen[host.index]
         for name in step.work.dropped:  # The job has a new leader, or has been forgotten.
             seen.pop(name, None)
@@ -197,7 +196,7 @@ class LeaseSafety(Invariant):
         """Check that the node recorded as a shard's holder has accepted a lease of that epoch."""
         if row.holder is None or row.phase not in (Phase.HELD, Phase.FINISHED):
             return
-        taken = (row.holder, (name, index, row.epoch)) in self._taken
+        taken = (name, index, row.epoch) in self._taken[row.holder]
         require(taken, "the recorded holder has accepted the lease", name, index, row)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
@@ -282,7 +281,9 @@ class FailureIsolation(Invariant):
             require(is_settled, "a failed shard does not stop the others", effect.job, index)
 
     def after_event(self, host: Host, step: Step) -> None:
-        for job in host.running.scheduler.coordinator.store.running.values():
+        for job in step.work.jobs.values():
+            if not job.failed or job.name not in host.running.scheduler.coordinator.store.running:
+                continue
             for shard in job.failed:
                 is_idle = job.shards[shard].phase in (Phase.WAITING, Phase.DELIVERED)
                 require(is_idle, "a shard that was given up does not run again", job.name, shard)
@@ -348,7 +349,8 @@ class StageInputs(Invariant):
         if isinstance(step.event, ShardFinished) and step.event.output is not None:
             self._made[host.id, step.event.run] = step.event.output
         jobs = host.running.scheduler.coordinator.store.jobs
-        for report in step.effects:
+        reports = step.effects if ReportJob in step.results else ()
+        for report in reports:
             if isinstance(report, ReportJob) and report.what == "adopted":
                 self._adopted(host, jobs[report.job], report)
             elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):
@@ -356,7 +358,7 @@ class StageInputs(Invariant):
         for job in step.work.jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
-                self._excuse_overtaken(host, job, step.effects)
+                self._excuse_overtaken(host, job, reports)
         for lease, holding in host.running.scheduler.runner.held.items():
             self._runs[host.id, lease] = holding.run
             due = self._due.get((holding.scheduler, lease))

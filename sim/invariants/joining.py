@@ -169,6 +169,9 @@ class BootstrapDials(Invariant):
         Each has the last time at which it had a link, since it joins anew after a day without one.
         """
 
+    def concerns(self, host: Host) -> bool:
+        return host.id in self._addresses
+
     def after_event(self, host: Host, step: Step) -> None:
         if type(step.event) is BootstrapAddressChanged:
             self._on_address(host, step.event)
@@ -219,5 +222,7 @@ class BootstrapDials(Invariant):
 
 def _uses_planned_link(node: Node) -> bool:
     neighbours = node.neighbours
-    in_use = (each for each in neighbours.view() if neighbours.ready_link(each.node) == each.link)
-    return any(not each.standing for each in in_use)
+    for each in neighbours.view():
+        if not each.standing and neighbours.ready_link(each.node) == each.link:
+            return True
+    return False

@@ -63,6 +63,8 @@ class DetectorAccuracy(Invariant):
             self._note_event(host, step)
         if host.backlog is not None or "clock" in host.waived:
             self.on_link_failed(host.id, host.id, step.now)
+        if CloseLink not in step.results and Note not in step.results:
+            return
         for effect in step.effects:
             if isinstance(effect, CloseLink):
                 self._ended(host, effect.link, effect.code, step.now)

@@ -21,6 +21,9 @@ class OperatorSeparation(Invariant):
     def __post_init__(self) -> None:
         self._operators: dict[NodeId | None, str] = {}
 
+    def concerns(self, host: Host) -> bool:
+        return len(host.config.trust.operators) > 1
+
     def after_event(self, host: Host, step: Step) -> None:
         policy = host.config.trust
         if len(policy.operators) < 2 or policy.certificate is None:

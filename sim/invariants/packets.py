@@ -166,7 +166,7 @@ class CustodyConservation(Invariant):
         if isinstance(step.message, Packet):
             self._received(host, step.message)
         for effect in step.effects:
-            if type(effect) is not SendFrame:
+            if type(effect) in (PayloadLost, Note):
                 self._given_up(effect)
         held = host.running.forwarder.tables().custody.packets
         before = self._held.setdefault(host.index, {})

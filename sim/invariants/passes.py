@@ -31,6 +31,9 @@ class PassLinks(Invariant):
         self._plans: dict[NodeId, tuple[Host, ContactPlan]] = {}
         """The host of each node, and the plan that it was given last."""
 
+    def concerns(self, host: Host) -> bool:
+        return host.running.router.plan is not None
+
     def after_event(self, host: Host, step: Step) -> None:
         if type(step.event) is PlanLoaded:
             self._plans[host.id] = host, step.event.plan

@@ -137,6 +137,9 @@ class RecordAuthorization(Invariant):
 
     triggers = (RECORDS_TAG, HELLO_TAG, ElementsReceived)
 
+    def concerns(self, host: Host) -> bool:
+        return bool(host.config.trust.operators)
+
     def after_event(self, host: Host, step: Step) -> None:
         if not host.config.trust.operators or host.node is None:
             return

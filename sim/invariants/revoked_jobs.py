@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from meshd.core import TimerFired
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -13,7 +15,11 @@ class RevokedJobs(Invariant):
     triggers = (TimerFired,)
 
     def after_event(self, host: Host, step: Step) -> None:
-        for job in host.running.scheduler.coordinator.store.running.values():
-            reason = host.running.trust.distrust_reason(job.row.home or host.id)
+        jobs = host.running.scheduler.coordinator.store.running
+        if not jobs:
+            return
+        one_per_origin = dict(zip(map(attrgetter("row.home"), jobs.values()), jobs, strict=True))
+        for origin, job in one_per_origin.items():
+            reason = host.running.trust.distrust_reason(origin or host.id)
             is_trusted = reason != "certificate-revoked"
-            require(is_trusted, "a revoked node's job is cancelled", host.name, job.name)
+            require(is_trusted, "a revoked node's job is cancelled", host.name, job)

@@ -16,7 +16,14 @@ from protocols.types import SECOND, JobId
 from sim.drivers.discrete_event import NodeMesh, run_mesh
 from sim.drivers.mesh import Mesh
 from sim.drivers.scenario_runner import ScenarioRunner
-from sim.invariants.changes import ENDED_PER_EVENT, SMALL_TABLE, JobTable, key_changes
+from sim.invariants.changes import (
+    ENDED_PER_EVENT,
+    SMALL_TABLE,
+    JobTable,
+    Work,
+    WorkWatch,
+    key_changes,
+)
 from sim.invariants.checker import AUDIT_EVERY, Violation
 from sim.scenario.topology import build_topology
 from sim.world import World
@@ -60,7 +67,7 @@ def test_queue_of_ten_thousand_is_compared_in_a_few_lookups() -> None:
 
 def test_ended_jobs_are_read_when_named_and_otherwise_in_turn() -> None:
     table = {JobId(f"job-{number}"): number > 0 for number in range(10 * ENDED_PER_EVENT)}
-    jobs = JobTable[bool](lambda has_ended: has_ended)
+    jobs = JobTable[bool](has_ended=bool, read=bool, snapshot=lambda entry: None)
     assert jobs.select(table, ()) == (table, [])
     rounds = [jobs.select(table, [JobId("job-7")])[0] for _ in range(10)]
     assert all({"job-0", "job-7"} <= each.keys() for each in rounds)
@@ -68,6 +75,29 @@ def test_ended_jobs_are_read_when_named_and_otherwise_in_turn() -> None:
     assert set().union(*rounds) == table.keys()
     del table[JobId("job-20")]
     assert jobs.select(table, ())[1] == ["job-20"]
+
+
+def test_only_the_changed_one_of_a_thousand_open_jobs_is_selected() -> None:
+    table = {JobId(f"job-{number}"): [0] for number in range(1_000)}
+    jobs = JobTable[list[int]](has_ended=lambda rows: False, read=lambda rows: rows, snapshot=list)
+    assert jobs.select(table, ()) == (table, [])
+    table[JobId("job-500")][0] = 1
+    assert jobs.select(table, ()) == ({"job-500": [1]}, [])
+    assert jobs.select(table, ()) == ({}, [])
+
+
+def test_unreported_change_of_one_of_many_running_jobs_is_selected_at_once() -> None:
+    world = cabled("ab")
+    world.run_for(SECOND)
+    names = [submit(world, "a", "a", 1, 30.0) for _ in range(2 * ENDED_PER_EVENT)]
+    world.run_for(SECOND)
+    scheduler = world.node("a").scheduler
+    watch = WorkWatch()
+    watch.all_work(scheduler)
+    assert watch.after_event(scheduler, ()) == Work()
+    job = scheduler.coordinator.store.jobs[names[5]]
+    job.shards[0] = replace(job.shards[0], epoch=7)
+    assert watch.after_event(scheduler, ()) == Work({job.name: job})
 
 
 def run_job(world: World) -> JobId:
