@@ -491,6 +491,8 @@ class _Leg:
     """Sum of the hazards of all links of the leg."""
     until: Duration = -1
     """The time up to which the rate, the delay and the hazard hold."""
+    sized: tuple[int, Duration, Duration] = (0, 0, 0)
+    """The previous packet's size, and its time on all links after the first and on the last."""
 
     @classmethod
     def from_hops(cls, path: _Path, hops: tuple[Hop, ...], begin: int, end: int) -> _Leg:
@@ -519,11 +521,11 @@ class _Leg:
 
         Links are FIFO, so neither a small packet nor a falling delay lets it overtake another.
         """
-        arrival = left_at + self.delay_ns
-        earliest = self.last_arrival[0]
-        if self.onward_byte_ns:
-            arrival += int(size * self.onward_byte_ns)
-            earliest += int(size * self.last_byte_ns)
+        if size != self.sized[0]:
+            self.sized = (size, int(size * self.onward_byte_ns), int(size * self.last_byte_ns))
+        _, onward_ns, last_ns = self.sized
+        arrival = left_at + self.delay_ns + onward_ns
+        earliest = self.last_arrival[0] + last_ns
         if arrival < earliest:
             arrival = earliest
         self.last_arrival[0] = arrival

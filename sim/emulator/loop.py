@@ -10,6 +10,7 @@ import os
 import select
 import socket
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,7 +24,8 @@ from protocols.types import MILLISECOND, SECOND, Duration
 from sim.emulator.addresses import site_of
 from sim.emulator.measurements import LatenessHistogram, LoopTotals, Samples
 from sim.emulator.network import Delivery, IpNetwork, LoopSettings, PairCallback
-from sim.emulator.packets import PACKET_BYTES_MAX
+from sim.emulator.offload import NO_OFFLOAD, device_writes
+from sim.emulator.packets import PACKET_BYTES_MAX, Packet
 from sim.emulator.pcap import PcapWriter
 from sim.emulator.schedule import Route
 
@@ -76,7 +78,7 @@ class PacketLoop:
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._timers: list[tuple[Duration, int, Callable[[], object]]] = []
         self._timer_ids = count()
-        self._buffer = bytearray(PACKET_BYTES_MAX)
+        self._buffer = bytearray(len(NO_OFFLOAD) + PACKET_BYTES_MAX)
         self._is_stopped = False
         self._looked_at = 0
         """The last time before this turn at which the loop looked for packets or was due to."""
@@ -99,7 +101,7 @@ class PacketLoop:
         """Connect a site's device. The caller closes the descriptors after `close`.
 
         Args:
-            tun_fd: A non-blocking TUN device without packet information.
+            tun_fd: A non-blocking TUN device with a virtio header before each packet.
             statistics_fd: The file /proc/net/dev of the site's namespace, which counts the packets
                 that the kernel dropped.
             pcap: The file in which to capture what the site sends and receives.
@@ -228,12 +230,13 @@ class PacketLoop:
         waiting_since = self._looked_at if device.backlog_since is None else device.backlog_since
         read_into = device.file.readinto
         buffer = self._buffer
+        begin = len(NO_OFFLOAD)
         packets: list[bytearray] = []
         try:
             for _ in range(_BATCH_PACKETS_MAX):
                 if (size := read_into(buffer)) is None:
                     break
-                packets.append(buffer[:size])
+                packets.append(buffer[begin:size])
         except OSError:
             self.unwatch(device.fd)  # A program has deleted its device.
         device.backlog_since = waiting_since if len(packets) == _BATCH_PACKETS_MAX else None
@@ -263,14 +266,19 @@ class PacketLoop:
         return bool(deliveries)
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
+        by_site: dict[int, list[Packet]] = defaultdict(list)
         for _, site, packet in deliveries:
+            by_site[site].append(packet)
+        for site, packets in by_site.items():
             device = self._devices[site]
-            try:
-                os.write(device.fd, packet)
-            except OSError:
-                self._network.links.drops["refused"] += 1
+            for data, joined in device_writes(packets):
+                try:
+                    os.write(device.fd, data)
+                except OSError:
+                    self._network.links.drops["refused"] += joined
             if device.capture:
-                device.capture.write(packet, self._wall_origin_ns + self.now())
+                for packet in packets:
+                    device.capture.write(packet, self._wall_origin_ns + self.now())
 
     def _count_late(self, histogram: LatenessHistogram, late_ns: Duration, packets: int) -> None:
         histogram.add(late_ns, packets)

@@ -134,7 +134,7 @@ def fragments_of(packet: Packet) -> list[bytearray]:
         struct.pack_into("!H", header, 2, len(header) + len(payload))
         struct.pack_into("!H", header, 6, more | offset)
         header[10:12] = bytes(2)
-        header[10:12] = _checksum(header)
+        header[10:12] = internet_checksum(header)
         fragments.append(header + payload)
         offset += step // 8
         _blank_uncopied_options(header)
@@ -169,10 +169,12 @@ def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:
     mtu = MTU_BYTES if error == "too-big" else 0
     message = bytearray(struct.pack("!BB4xH", *_ERRORS[version][error], mtu) + quoted)
     if version == 4:
-        message[2:4] = _checksum(message)
+        message[2:4] = internet_checksum(message)
         return _ipv4_answer(packet, site, _ICMP[4], message)
     addresses = packed_address(site, 16) + packet[8:24]
-    message[2:4] = _checksum(addresses + struct.pack("!II", len(message), _ICMP[6]) + message)
+    message[2:4] = internet_checksum(
+        addresses + struct.pack("!II", len(message), _ICMP[6]) + message
+    )
     return struct.pack("!B3xHBB", 0x60, len(message), _ICMP[6], TTL_MAX) + addresses + message
 
 
@@ -196,7 +198,7 @@ def echo_reply(packet: Packet) -> bytes | None:
     if version == 4:
         reply[8] = TTL_MAX
         reply[10:20] = bytes(2) + packet[16:20] + packet[12:16]
-        reply[10:12] = _checksum(reply[:offset])
+        reply[10:12] = internet_checksum(reply[:offset])
     else:
         reply[7] = TTL_MAX
         reply[8:40] = packet[24:40] + packet[8:24]
@@ -220,7 +222,7 @@ def _ipv4_answer(packet: Packet, site: int, protocol: int, payload: Packet) -> b
     """Return an IPv4 packet from `site` to the source of another packet."""
     header = bytearray(struct.pack("!BxH4xBB2x", 0x45, 20 + len(payload), TTL_MAX, protocol))
     header += packed_address(site, 4) + packet[12:16]
-    header[10:12] = _checksum(header)
+    header[10:12] = internet_checksum(header)
     return bytes(header + payload)
 
 
@@ -242,7 +244,7 @@ def _payload_of(packet: Packet) -> tuple[int, int, bool]:
     return protocol, offset, is_first
 
 
-def _checksum(data: Packet) -> bytes:
+def internet_checksum(data: Packet) -> bytes:
     """Return the Internet checksum (RFC 1071): the sum of 16-bit words is taken modulo 0xFFFF."""
     number = int.from_bytes(data, "big") << 8 * (len(data) % 2)
     return (-number % 0xFFFF).to_bytes(2, "big")

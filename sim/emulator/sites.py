@@ -30,8 +30,8 @@ FILES_PER_SITE = 5
 _TUNSETIFF = 0x400454CA
 """The `ioctl` request that creates a TUN device (linux/if_tun.h)."""
 
-_BARE_PACKETS = 0x0001 | 0x1000
-"""The flags IFF_TUN and IFF_NO_PI: the device carries IP packets without any further header."""
+_DEVICE_FLAGS = 0x0001 | 0x1000 | 0x4000
+"""The flags IFF_TUN, IFF_NO_PI and IFF_VNET_HDR: IP packets follow the header of `offload.py`."""
 
 _DEVICE_QUEUE_PACKETS = 10_000
 """Number of packets that the kernel holds while the packet loop is busy: 120 ms at 1 Gb/s."""
@@ -86,7 +86,7 @@ def open_site(ipv4: bytes, ipv6: bytes) -> OpenSite:
     call("unshare", NETWORK)
     network = os.open("/proc/self/ns/net", os.O_RDONLY)
     device = os.open(TUN_PATH, os.O_RDWR | os.O_NONBLOCK)
-    fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _BARE_PACKETS))
+    fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _DEVICE_FLAGS))
     for name, value in _SETTINGS.items():
         with suppress(OSError):  # Older kernels lack some settings.
             Path("/proc/sys/net", name).write_text(value, "ascii")

@@ -27,6 +27,7 @@ class StraightSky:
     stations = range(1, 4)
     traces = ()
     sky = None
+    rate_bps = 1e7
 
     def index_of(self, name: str) -> int:
         raise NotFound("unknown-site", name)
@@ -38,7 +39,9 @@ class StraightSky:
 
     def _hops(self, a: int, b: int) -> tuple[Hop, ...]:
         links = [link for link in ((a, RELAY), (RELAY, b)) if link[0] != link[1]]
-        return tuple(Hop(link, link[1], LINK_DELAY_MS * MILLISECOND, 1e7) for link in links)
+        return tuple(
+            Hop(link, link[1], LINK_DELAY_MS * MILLISECOND, self.rate_bps) for link in links
+        )
 
 
 def run(*programs: Program, planner: Any = None, **options: Any) -> tuple[SessionResult, list[str]]:

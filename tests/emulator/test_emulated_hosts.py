@@ -77,6 +77,36 @@ def test_a_site_with_a_larger_mtu_learns_that_of_the_path_or_has_its_packets_fra
     assert len(re.findall(r"From _gateway .*mtu ?= ?1500", output)) == 2, output
 
 
+TRANSFER = """
+import random, socket
+data = random.Random(1).randbytes(2_000_000)
+if socket.gethostname() == "sydney":
+    peer, _ = socket.create_server(("", 80), family=socket.{family}).accept()
+    print("intact:", peer.makefile("rb").read() == data)
+else:
+    peer = socket.socket(socket.{family})
+    peer.connect(("sydney", 80))
+    peer.sendall(data)
+    peer.shutdown(socket.SHUT_WR)
+    peer.recv(1)
+"""
+"""Sends random data from any other site to Sydney, which checks it."""
+
+
+@pytest.mark.parametrize("family", ["AF_INET", "AF_INET6"])
+def test_a_dense_tcp_flow_arrives_intact(family: str) -> None:
+    """The links are fast enough for segments to be joined, which the kernel must accept."""
+    program = python(TRANSFER.format(family=family))
+    sky = StraightSky()
+    sky.rate_bps = 1e10
+    receiver = Program(SYDNEY, f"{program}; cat /proc/net/dev")
+    result, outputs = run(receiver, Program(LONDON, program), planner=sky)
+    size_bytes, writes = map(int, outputs[0].partition("sky:")[2].split()[:2])
+    assert size_bytes / writes > 2 * 1500
+    assert "intact: True" in outputs[0]
+    assert "refused" not in result.totals.drops
+
+
 NAME_SERVER = """
 import socket
 udp = socket.socket(socket.{family}, socket.SOCK_DGRAM)

@@ -20,6 +20,7 @@ from sim.emulator.addresses import GATEWAY_SITE, ipv4_of, ipv6_of, site_of
 from sim.emulator.loop import PacketLoop
 from sim.emulator.measurements import Lateness, LatenessHistogram, LoopTotals, PathChange
 from sim.emulator.network import PAIR_IDLE_NS, IpNetwork, LoopSettings
+from sim.emulator.offload import NO_OFFLOAD
 from sim.emulator.packets import lower_ttl
 from sim.emulator.schedule import ANY_SITE, Hop, Route
 from tests.emulator.icmp_packets import ping, word_sum
@@ -271,9 +272,10 @@ def run_loop(pcap: Path, statistics: Path, meanwhile=lambda: None) -> LoopTotals
         loop.attach(0, device.fileno(), file.fileno(), pcap)
         loop.add_routes([route(0, 7, 5), route(5, 7, 0)])
         loop.watch(program.fileno(), loop.stop)
-        loop.call_at(0, lambda: (program.send(b"junk"), program.send(ping(6, 0, 5)), meanwhile()))
+        sent = (NO_OFFLOAD + b"junk", NO_OFFLOAD + ping(6, 0, 5))
+        loop.call_at(0, lambda: (*map(program.send, sent), meanwhile()))
         loop.run()
-        assert parse(program.recv(2000)) == (5, 254, 129, 0)
+        assert parse(program.recv(2000)[len(NO_OFFLOAD) :]) == (5, 254, 129, 0)
         return loop.close()
 
 
