@@ -15,8 +15,7 @@ from rich.table import Table
 
 from tests.bench.line import Line, line
 from tests.bench.measure import ROOT
-from tests.bench.serving import echo_mbps, echo_through
-from tests.bench.sockets import forwarding, ping_ms
+from tests.bench.sockets import forwarding, ping_ms, tunnelling
 from tests.released.mixed_mesh import LATEST, released_tree
 
 ROUNDS = 5
@@ -33,13 +32,13 @@ def _measure(mesh: Line, folder: Path) -> dict[str, float]:
     idle_ms = ping_ms(mesh, 2)
     rate, packet_s = forwarding(mesh, folder, PACKETS)
     before_s = _cpu_s(mesh)
-    with echo_through(mesh.client(0), mesh.client(2), "n2") as connection:
-        tunnel_mbps = echo_mbps(connection, TUNNEL_BYTES)
+    tunnel_mbps, megabyte_s = tunnelling(mesh, TUNNEL_BYTES)
     return {
         "idle round trip over two hops (ms)": idle_ms,
         "packets forwarded per second": rate,
         "relay's CPU time per packet (us)": packet_s * 1e6,
         "tunnel over two hops (Mb/s each way)": tunnel_mbps,
+        "relay's CPU time per MB (ms)": megabyte_s * 1e3,
         "all daemons' CPU time per tunnelled MB (ms)": (_cpu_s(mesh) - before_s)
         * 1e9
         / TUNNEL_BYTES,

@@ -1,4 +1,4 @@
-"""Measures throughput and latency between real daemons, against a raw py-libp2p stream.
+"""Measures throughput and latency between real daemons, against py-libp2p and Yggdrasil.
 
 `python -m tests.bench.sockets offer HOME ADDRESS NODE COUNT` runs the daemon that sends packets.
 """
@@ -25,9 +25,11 @@ from meshd.daemon.api.schema import ConnectRequest
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.host.config import load_config
 from protocols.types import SECOND, NodeId, PacketId
+from tests.bench import yggdrasil
 from tests.bench.line import Line, line
 from tests.bench.measure import ROOT
 from tests.bench.raw import raw_mb_s
+from tests.bench.serving import echo_mbps, echo_through
 
 BLOB_BYTES = 96_000_000
 """Size of the blob whose transfer is timed."""
@@ -89,6 +91,34 @@ def forwarding(mesh: Line, folder: Path, count: int = PACKETS) -> tuple[float, f
     return count / took_s, (sum(middle.cpu_times()[:2]) - before) / count
 
 
+def tunnelling(mesh: Line, size_bytes: int) -> tuple[float, float]:
+    """Echo data through a tunnel from the first daemon to the third, and measure the relay.
+
+    Returns:
+        The Mb/s in each direction, and the relay's CPU seconds for each MB that it forwards.
+    """
+    middle = mesh.process(1)
+    with echo_through(mesh.client(0), mesh.client(2), "n2") as connection:
+        before = sum(middle.cpu_times()[:2])
+        mbps = echo_mbps(connection, size_bytes)
+        return mbps, (sum(middle.cpu_times()[:2]) - before) / (2 * size_bytes / 1e6)
+
+
+def _relays(ours: yggdrasil.RelayCost, packets_per_s: float) -> Table:
+    """Tabulate a daemon's cost as a relay, beside Yggdrasil's at the same packet rate."""
+    table = Table("relay", "CPU time per MB", "per 256 B packet", "packets lost", box=None)
+    costs = {"meshd, with custody and acknowledgements": ours}
+    if not (reason := yggdrasil.missing()):
+        with tempfile.TemporaryDirectory() as folder:
+            cost = yggdrasil.relay_cost(Path(folder), BLOB_BYTES, PACKETS, packets_per_s)
+        costs["Yggdrasil, which keeps no custody"] = cost
+    for name, (megabyte_s, packet_s, lost) in costs.items():
+        table.add_row(name, f"{megabyte_s * 1e3:.1f} ms", f"{packet_s * 1e6:.0f} us", f"{lost:.1%}")
+    if reason:
+        table.add_row(f"Yggdrasil was not measured: {reason}")
+    return table
+
+
 def _arrived(mesh: Line) -> int:
     """Return the number of packets that have reached the first daemon."""
     metrics = mesh.client(0).request("GET", "/metrics", None).decode()
@@ -105,6 +135,7 @@ def show(console: Console) -> None:
         one_hop_ms = ping_ms(mesh, 1)
         three_hops_ms = ping_ms(mesh, 3)
         rate, packet_s = forwarding(mesh, Path(folder))
+        _, megabyte_s = tunnelling(mesh, BLOB_BYTES // 2)
         rounds = [
             (raw_mb_s(1), bulk_mb_s(mesh, 1), raw_mb_s(3), bulk_mb_s(mesh, 3)) for _ in range(RUNS)
         ]
@@ -126,6 +157,7 @@ def show(console: Console) -> None:
     table.add_row("CPU time per forwarded packet", f"{packet_s * 1e6:,.0f} us")
     table.add_row("CPU use of an idle daemon, share of one core", f"{share:.1%}")
     console.print(table)
+    console.print(_relays(yggdrasil.RelayCost(megabyte_s, packet_s, 0.0), rate))
 
 
 async def _until(done: Callable[[], bool]) -> None:
