@@ -5,6 +5,8 @@ A frame is a payload preceded by its length as a four-byte big-endian integer.
 
 from __future__ import annotations
 
+import struct
+
 from protocols.errors import ProtocolError
 
 LENGTH_BYTES = 4
@@ -15,6 +17,9 @@ FRAME_BYTES_MAX = 262_144
 
 It is about one yamux window (256 KiB), so that one frame cannot delay others for long.
 """
+
+_LENGTH = struct.Struct("!I")
+"""The format of the length prefix."""
 
 
 def encode_frame(payload: bytes) -> bytes:
@@ -39,32 +44,52 @@ class FrameDecoder:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+        """The beginning of an incomplete frame, with its length prefix."""
         self._fault: ProtocolError | None = None
 
-    def feed(self, data: bytes) -> list[bytes]:
+    def feed(self, data: bytes | memoryview) -> list[bytes]:
         """Add received bytes, and return the payloads of the frames that they complete.
 
         Raises:
             ProtocolError: "frame-too-long" or "frame-empty" if a length prefix is invalid.
         """
         self.check()
-        buffer = self._buffer
-        buffer += data
         frames: list[bytes] = []
+        rest = memoryview(data)
+        if self._buffer:
+            rest = self._continue_frame(rest, frames)
+        size = len(rest)
         start = 0
-        while len(buffer) - start >= LENGTH_BYTES:
-            body = start + LENGTH_BYTES
-            length = int.from_bytes(buffer[start:body], "big")
-            self._fault = _fault_of(length)
-            if self._fault is not None or len(buffer) - body < length:
+        while (body := start + LENGTH_BYTES) <= size:
+            (length,) = _LENGTH.unpack_from(rest, start)
+            if not 0 < length <= FRAME_BYTES_MAX or body + length > size:
+                self._fault = _fault_of(length)
                 break
             start = body + length
-            with memoryview(buffer) as view:
-                frames.append(bytes(view[body:start]))
-        del buffer[:start]
+            frames.append(bytes(rest[body:start]))
+        self._buffer += rest[start:]
         if not frames:
             self.check()
         return frames
+
+    def _continue_frame(self, data: memoryview, frames: list[bytes]) -> memoryview:
+        """Add the buffered frame to `frames` if `data` completes it, and return the unused data."""
+        buffer = self._buffer
+        if (missing := LENGTH_BYTES - len(buffer)) > 0:
+            buffer += data[:missing]
+            data = data[missing:]
+            if len(buffer) < LENGTH_BYTES:
+                return data
+        (length,) = _LENGTH.unpack_from(buffer)
+        self._fault = _fault_of(length)
+        self.check()
+        missing = LENGTH_BYTES + length - len(buffer)
+        if len(data) < missing:
+            buffer += data
+        else:
+            frames.append(b"".join((memoryview(buffer)[LENGTH_BYTES:], data[:missing])))
+            self._buffer = bytearray()
+        return data[missing:]
 
     def check(self) -> None:
         """Raise the deferred error, if an invalid frame followed the frames already returned."""

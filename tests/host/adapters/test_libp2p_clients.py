@@ -16,8 +16,9 @@ from multiaddr import Multiaddr
 
 from meshd.core import LinkDown, LinkUp
 from meshd.host.adapters.libp2p.client_requests import ClientRequests, RequestLimits
-from meshd.host.adapters.libp2p.host import UNREAD_PER_PEER_MAX, WINDOW_BYTES_MAX
 from meshd.host.adapters.libp2p.links import TransportLimits
+from meshd.host.adapters.libp2p.yamux import UNREAD_PER_PEER_MAX
+from meshd.host.adapters.libp2p.yamux_stream import WINDOW_BYTES_MAX
 from protocols import BLOB_STREAM, JOB_STREAM
 from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Kept, Status
 from protocols.frame import FrameDecoder, encode_frame
@@ -40,6 +41,10 @@ async def connect(host: Any, to: HostUnderTest) -> Any:
     """Open a new connection to a host, even if one exists already."""
     address = Multiaddr(to.addresses[0].rpartition("/p2p/")[0])
     return await host.get_network().dial_addr(address, ID.from_base58(to.node))
+
+
+def buffers_of(connection: Any) -> list[bytearray]:
+    return [stream.unread for stream in connection.muxed_conn.streams.values()]
 
 
 async def open_stream(host: Any, connection: Any, protocol: str) -> Any:
@@ -148,7 +153,7 @@ async def test_a_peer_that_sends_beyond_its_window_is_disconnected() -> None:
         with suppress(StreamError, StreamClosed, StreamReset):
             for _ in range(512):
                 await stream.write(bytes(65_536))
-                buffers = connection_here.muxed_conn.stream_buffers.values()
+                buffers = buffers_of(connection_here)
                 unread_max = max(unread_max, sum(map(len, buffers)))
         await until(lambda: connection_here.is_closed)
         assert 0 < unread_max <= 2 * WINDOW_BYTES_MAX
@@ -176,9 +181,7 @@ async def test_a_peer_that_fills_many_streams_is_disconnected_at_four_megabytes(
             for _ in range(15):
                 for stream in streams:
                     await stream.write(bytes(65_536))
-                    stream_buffers = [
-                        c.muxed_conn.stream_buffers.values() for c in connections_here
-                    ]
+                    stream_buffers = [buffers_of(c) for c in connections_here]
                     unread_max = max(
                         unread_max,
                         sum(len(buffer) for buffers in stream_buffers for buffer in buffers),

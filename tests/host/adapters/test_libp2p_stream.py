@@ -22,7 +22,7 @@ class FakeStream:
         self.stalled = False
         self._send, self._receive = trio.open_memory_channel[bytes | None](1000)
 
-    def feed(self, data: bytes | None) -> None:
+    def supply(self, data: bytes | None) -> None:
         """Supply the result of a future read: data, b"" for a clean close, or None for a
         lost peer.
         """
@@ -32,19 +32,22 @@ class FakeStream:
     def unread(self) -> int:
         return self._send.statistics().current_buffer_used
 
-    async def read(self, count: int) -> bytes:
-        data = await self._receive.receive()
+    async def feed(self, consume: Callable[[bytes], bool]) -> bool:
+        while data := await self._receive.receive():
+            if not consume(data):
+                return True
         if data is None:
             raise StreamLost
-        assert len(data) <= count
-        return data
+        return False
 
-    async def write(self, data: bytes) -> None:
-        if self.stalled:
-            await trio.sleep(5)
-            raise StreamLost
-        await trio.lowlevel.checkpoint()
-        self.writes.append(data)
+    def write_nowait(self, data: bytes) -> bool:
+        if not self.stalled:
+            self.writes.append(data)
+        return not self.stalled
+
+    async def drain(self) -> None:
+        await trio.sleep(5)
+        raise StreamLost
 
     async def finish(self) -> None:
         self.finished = True
@@ -170,9 +173,9 @@ async def test_endings_come_after_the_last_frame(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     harness = StreamHarness(delay)
-    harness.peer.feed(encode_frame(b"first") + encode_frame(b"last"))
+    harness.peer.supply(encode_frame(b"first") + encode_frame(b"last"))
     for data in tail:
-        harness.peer.feed(data)
+        harness.peer.supply(data)
     assert await harness.ending() == code
     assert harness.frames == [b"first", b"last"]
 
@@ -185,7 +188,7 @@ async def test_frames_are_delayed_while_more_are_read(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.link.run)
         for i in range(20):
-            harness.peer.feed(encode_frame(bytes([i])))
+            harness.peer.supply(encode_frame(bytes([i])))
             await trio.sleep(0.1)
         await trio.sleep(1.5)
         harness.link.close("done")
@@ -202,8 +205,8 @@ async def test_frames_stay_in_order_when_the_distance_shrinks(
     harness = StreamHarness(lambda: next(delays))
     start = trio.current_time()
     for i in range(4):
-        harness.peer.feed(encode_frame(bytes([i])))
-    harness.peer.feed(b"")
+        harness.peer.supply(encode_frame(bytes([i])))
+    harness.peer.supply(b"")
     assert await harness.ending() == "peer-closed"
     assert [(round(at - start, 6), frame[0]) for at, frame in harness.delivered] == [
         (3.0, 0),
@@ -222,8 +225,8 @@ async def test_a_link_is_not_read_while_there_is_no_room(
     harness = StreamHarness(delay, limits, rooms.acquire)
     frames = [bytes([i]) for i in range(20)]
     for frame in frames:
-        harness.peer.feed(encode_frame(frame))
-    harness.peer.feed(b"")
+        harness.peer.supply(encode_frame(frame))
+    harness.peer.supply(b"")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.link.run)
         await trio.sleep(60)
@@ -236,7 +239,7 @@ async def test_a_link_is_not_read_while_there_is_no_room(
 
 async def test_nothing_is_delivered_after_the_end(autojump_clock: trio.testing.MockClock) -> None:
     harness = StreamHarness(lambda: 1.0)
-    harness.peer.feed(encode_frame(b"held"))
+    harness.peer.supply(encode_frame(b"held"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.link.run)
         await trio.sleep(0.5)
@@ -250,7 +253,7 @@ async def test_a_failed_writer_does_not_drop_delayed_frames(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     harness = StreamHarness(lambda: 10.0)
-    harness.peer.feed(encode_frame(b"sent before the end"))
+    harness.peer.supply(encode_frame(b"sent before the end"))
     harness.peer.stalled = True
     harness.link.send(b"heartbeat")
     async with trio.open_nursery() as nursery:
@@ -270,8 +273,8 @@ async def test_a_full_delay_queue_stops_reading_and_loses_nothing(
 ) -> None:
     harness = StreamHarness(lambda: 1.0, limits)
     for i in range(30):
-        harness.peer.feed(encode_frame(bytes([i]) * 10))
-    harness.peer.feed(b"")
+        harness.peer.supply(encode_frame(bytes([i]) * 10))
+    harness.peer.supply(b"")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.link.run)
         await trio.sleep(0.5)

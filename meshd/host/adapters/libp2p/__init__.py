@@ -10,7 +10,9 @@ Read `links.py` first. `docs/design/libp2p.md` lists the library's features that
 | `light_delay.py`       | delays incoming frames to emulate distance                     |
 | `host.py`              | builds a libp2p host with its automatic behaviour disabled     |
 | `dial.py`              | opens and closes connections, and classifies dial failures     |
-| `secure_socket.py`     | replaces the library's socket and Noise I/O with a faster path |
+| `secure_socket.py`     | reads, writes, decrypts and encrypts after the handshake       |
+| `yamux.py`             | demultiplexes a connection in one task, the pump               |
+| `yamux_stream.py`      | keeps the flow control and the state of one stream             |
 | `connection_limits.py` | closes idle and excess connections                             |
 | `client_requests.py`   | serves job and blob requests from clients that are not nodes   |
 | `slim_import.py`       | imports the library without its unused dependencies            |

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import trio
 from libp2p.abc import IHost, INetStream
 from libp2p.custom_types import TProtocol
-from libp2p.io.exceptions import IOException
 from libp2p.peer.id import ID
 from libp2p.protocol_muxer.exceptions import MultiselectClientError
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.security.exceptions import HandshakeFailure
 from libp2p.security.noise.exceptions import PeerIDMismatchesPubkey
-from libp2p.stream_muxer.exceptions import MuxedStreamEOF
-from libp2p.stream_muxer.yamux.yamux import TYPE_DATA, YAMUX_HEADER_FORMAT
+from libp2p.stream_muxer.exceptions import MuxedStreamEOF, MuxedStreamError
 from libp2p.transport.exceptions import (
     MuxerUpgradeFailure,
     OpenConnectionError,
@@ -26,7 +23,8 @@ from multiaddr import Multiaddr
 
 from meshd.host.adapters.address import host_and_port, multiaddr_of, split_address
 from meshd.host.adapters.interfaces import family_of
-from meshd.host.adapters.libp2p.stream import WRITE_BYTES_MAX, StreamLost
+from meshd.host.adapters.libp2p.stream import StreamLost
+from meshd.host.adapters.libp2p.yamux_stream import YamuxStream
 from protocols.errors import MeshError
 from protocols.types import NodeId
 
@@ -36,16 +34,15 @@ Connection = Any
 
 
 class Libp2pStream:
-    """An adapter that presents a libp2p stream as a `ByteStream`.
+    """An adapter that presents a libp2p stream as a `ByteStream` and as a `DirectStream`.
 
     It uses the underlying yamux stream directly, because the library's `NetStream` takes a lock on
     every call.
     """
 
-    def __init__(self, stream: Any, connection: Connection) -> None:
+    def __init__(self, stream: Any) -> None:
         self._stream = stream
-        self._muxed = stream.muxed_stream
-        self._connection = connection
+        self._muxed: YamuxStream = stream.muxed_stream
 
     async def read(self, count: int) -> bytes:
         """Return up to `count` bytes, or b"" once the peer has closed the stream.
@@ -54,15 +51,20 @@ class Libp2pStream:
             StreamLost: The stream was reset or the connection was lost.
         """
         try:
-            data: bytes = await self._muxed.read(count)
-        except MuxedStreamEOF as error:
-            # yamux also reports EOF for a dead connection. It is a clean close only on a live one.
-            if self._connection.muxed_conn.is_established:
-                return b""
+            return await self._muxed.read(count)
+        except MuxedStreamEOF:
+            return b""
+        except MuxedStreamError as error:
             raise StreamLost from error
-        except Exception as error:
+
+    async def feed(self, consume: Callable[[bytes | memoryview], bool]) -> bool:
+        try:
+            await self._muxed.feed(consume)
+        except MuxedStreamEOF:
+            return False
+        except MuxedStreamError as error:
             raise StreamLost from error
-        return data
+        return True
 
     async def write(self, data: bytes) -> None:
         """Write all of `data` to the stream.
@@ -70,24 +72,23 @@ class Libp2pStream:
         Raises:
             StreamLost: The stream is broken, or its flow-control window stayed empty for 5 s.
         """
-        muxed = self._muxed
-        fits = 0 < len(data) <= min(muxed.send_window, WRITE_BYTES_MAX)
         try:
-            if not fits or muxed.send_closed or muxed.closed:
-                await muxed.write(data)
-                return
-            muxed.send_window -= len(data)  # no lock is needed, since only one task writes
-            head = struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_DATA, 0, muxed.stream_id, len(data))
-            await muxed.conn._write_frame(head + data)
-        except Exception as error:
+            await self._muxed.write(data)
+        except MuxedStreamError as error:
+            raise StreamLost from error
+
+    def write_nowait(self, data: bytes) -> bool:
+        return self._muxed.write_nowait(data)
+
+    async def drain(self) -> None:
+        try:
+            await self._muxed.drain()
+        except MuxedStreamError as error:
             raise StreamLost from error
 
     async def finish(self) -> None:
-        """Close our side of the stream, ignoring errors that mean that the peer is already gone."""
-        try:
-            await self._stream.close()
-        except (IOException, ValueError):
-            return
+        """Close our side of the stream. This succeeds even if the peer is already gone."""
+        await self._stream.close()
 
 
 async def resolve(address: str, within_s: float) -> list[str]:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, SupportsIndex
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import trio
 from libp2p import new_host
@@ -23,8 +24,9 @@ from libp2p.network.config import ConnectionConfig, RetryConfig
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
 from libp2p.security.noise.transport import Transport as NoiseTransport
+from libp2p.security.secure_session import SecureSession
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
-from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
+from libp2p.stream_muxer.yamux.yamux import Yamux
 from libp2p.transport.exceptions import OpenConnectionError
 from libp2p.transport.tcp.tcp import TCP
 from multiaddr import Multiaddr
@@ -32,7 +34,8 @@ from multiaddr import Multiaddr
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.address import multiaddr_of
 from meshd.host.adapters.identity import Identity
-from meshd.host.adapters.libp2p.secure_socket import BufferedSocket, EagerLock, NoiseConnection
+from meshd.host.adapters.libp2p.secure_socket import RECEIVE_BYTES, DirectSocket, NoiseChannel
+from meshd.host.adapters.libp2p.yamux import YamuxSession
 
 if TYPE_CHECKING:
     # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
@@ -50,27 +53,6 @@ STREAMS_PER_CONNECTION_MAX = 16
 STREAMS_PER_PEER_MAX = 64
 """Maximum number of streams on all connections of a peer. Further inbound streams are reset."""
 
-WINDOW_BYTES_MAX = 1 << 20
-"""Maximum yamux receive window of a stream, except on a high-latency link."""
-
-FAR_WINDOW_BYTES_MAX = 8 << 20
-"""Maximum yamux receive window of a link whose round-trip time is at least `FAR_RTT_S`.
-
-The growth beyond `WINDOW_BYTES_MAX` does not count towards the limits on unread data.
-"""
-
-FAR_RTT_S = 0.02
-"""Round-trip time in seconds from which a link may use the larger `FAR_WINDOW_BYTES_MAX`."""
-
-CREDIT_BYTES_MAX = 256 << 10
-"""Maximum number of bytes read from a stream before a yamux window update is sent.
-
-The update must not be delayed for long, because the peer's write fails after 5 s without one.
-"""
-
-UNREAD_PER_PEER_MAX = 4 << 20
-"""Maximum unread bytes on all streams of one peer. The connection that exceeds it is closed."""
-
 
 class BoundedTcp(TCP):
     """A TCP transport that limits inbound connections and frees the resources of closed ones.
@@ -87,60 +69,18 @@ class BoundedTcp(TCP):
         """Number of inbound connections that are currently open."""
         self.failures: list[str] = []
         """The error for each address that could not be bound, which the library does not report."""
+        self.buffer = memoryview(bytearray(RECEIVE_BYTES))
+        """The memory into which all sockets are read, one at a time."""
 
     async def dial(self, maddr: Multiaddr) -> IRawConnection:
         raw = await super().dial(maddr)
         assert isinstance(raw, RawConnection)
         assert isinstance(raw.stream, TrioTCPStream)
-        raw.stream = BufferedSocket(raw.stream.stream)
+        patch(raw, "stream", DirectSocket(raw.stream.stream, self.buffer))
         return raw
 
     def create_listener(self, handler_function: THandler) -> IListener:  # type: ignore[override]
         return _Listener(self, handler_function)
-
-
-class _Buffers(dict[int, "_Buffer"]):
-    """The yamux receive buffers of one connection, keyed by stream id, with size limits added."""
-
-    def __init__(self, of_peer: Callable[[], int]) -> None:
-        super().__init__()
-        self._of_peer = of_peer
-
-    def __setitem__(self, stream: int, buffer: bytearray) -> None:
-        super().__setitem__(stream, _Buffer(buffer, self))
-
-    @property
-    def unread_bytes(self) -> int:
-        """The number of unread bytes on all connections of this peer.
-
-        A new connection that the network does not list yet is counted on its own.
-        """
-        return max(self._of_peer(), sum(buffer.counted_bytes for buffer in self.values()))
-
-
-class _Buffer(bytearray):
-    """A stream's receive buffer, which closes the connection if the peer overfills it."""
-
-    def __init__(self, data: bytearray, all_buffers: _Buffers) -> None:
-        super().__init__(data)
-        self._all_buffers = all_buffers
-        self.extra_bytes = 0
-        """Number of bytes exempt from the limits because the window has grown for high latency."""
-
-    @property
-    def counted_bytes(self) -> int:
-        return max(0, len(self) - self.extra_bytes)
-
-    def extend(self, data: Iterable[SupportsIndex]) -> None:
-        super().extend(data)
-        if len(self) <= UNREAD_PER_PEER_MAX // STREAMS_PER_PEER_MAX:
-            return  # buffers this small cannot exceed the peer's limit, even all together
-        # The library's accounting allows slightly more than the window, but never twice as much.
-        exceeds_window = self.counted_bytes > 2 * WINDOW_BYTES_MAX
-        if exceeds_window or self._all_buffers.unread_bytes > UNREAD_PER_PEER_MAX:
-            self.clear()
-            # This is the only exception that makes the library close the connection.
-            raise trio.TooSlowError("the peer exceeded a stream's receive window")
 
 
 class _Listener(IListener):
@@ -173,7 +113,7 @@ class _Listener(IListener):
             await socket.aclose()
             return
         transport.inbound += 1
-        accepted = BufferedSocket(socket)
+        accepted = DirectSocket(socket, transport.buffer)
         try:
             with accepted.scope:
                 await self._handler(accepted)
@@ -200,7 +140,7 @@ def build_host(
     if not os.environ.get("LIBP2P_DEBUG"):
         # The library logs each refused dial as an error, but meshd reports those as events.
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)
-    identify.AGENT_VERSION = f"meshd/{installed_version()}"  # The library has no option for this.
+    patch(identify, "AGENT_VERSION", f"meshd/{installed_version()}")  # There is no option for it.
     keys = create_new_key_pair(identity.seed())
     host = new_host(
         key_pair=keys,
@@ -224,92 +164,67 @@ def build_host(
         ),
         disable_identify_address_discovery=True,
     )
+    _apply_patches(host)
+    return host
+
+
+def patch(target: object, name: str, value: object) -> None:
+    """Replace an attribute of py-libp2p, or raise `AssertionError` if it does not exist."""
+    _require(name, is_present=hasattr(target, name))
+    setattr(target, name, value)
+
+
+def _require(name: str, *, is_present: bool) -> None:
+    if not is_present:
+        raise AssertionError(
+            f"py-libp2p has no {name}, which meshd patches. Install the version that meshd requires"
+        )
+
+
+def _apply_patches(host: IHost) -> None:
+    """Change what the library has no option for. Each change fails if its target has gone."""
     network: Any = host.get_network()
     # `Neighbours` has its own retry policy.
-    network.retry_config = RetryConfig(max_retries=0)
+    patch(network, "retry_config", RetryConfig(max_retries=0))
     # The resource manager miscounts connections and streams, and blocks where it should refuse.
     network.set_resource_manager(None)
-    _enforce_windows(network)
+    # The library ignores a custom yamux class in `muxer_opt`.
+    _require("_drain", is_present=hasattr(SecureSession, "_drain"))
+    patch(network.upgrader.muxer_multistream, "new_conn", partial(_new_session, network))
     # Addresses of peers come from signed records, not from identify-push.
+    _require(ID_PUSH, is_present=ID_PUSH in host.get_mux().get_protocols())
     host.remove_stream_handler(ID_PUSH)
     # Answer identify requests but do not send any, since each costs both ends a stream.
-    for notifee in list(network.notifees):
-        if type(notifee).__name__ == "_IdentifyNotifee":
-            network.remove_notifee(notifee)
+    notifees = {type(notifee).__name__: notifee for notifee in network.notifees}
+    _require("_IdentifyNotifee", is_present="_IdentifyNotifee" in notifees)
+    network.remove_notifee(notifees["_IdentifyNotifee"])
     network.set_stream_handler(_guarded(network.common_stream_handler, network))
     # The library starts a pruning or dialling task for each connection that opens or closes, unless
     # it started one in the last 1 or 5 s of real time. That would make simulations depend on the
     # load of the machine.
-    network._schedule_prune = network._schedule_auto_connect = _do_nothing
-    return host
+    patch(network, "_schedule_prune", _do_nothing)
+    patch(network, "_schedule_auto_connect", _do_nothing)
 
 
 def _do_nothing() -> None:
     """Replace the library's automatic dialling and pruning when connections open and close."""
 
 
-def _enforce_windows(network: Any) -> None:
-    """Patch yamux to enforce flow control, and to use the fast path of `secure_socket.py`.
+async def _new_session(network: Any, secured: Any, peer: Any) -> YamuxSession:
+    """Let the library negotiate yamux on a secured connection, then take over its socket."""
 
-    A peer that sends more on a stream than its window allows is disconnected. The library only logs
-    the violation, and buffers the data without limit.
-    """
-    streams: Any = YamuxStream
-    streams._apply_autotune_epoch = _grow_window
-    streams._auto_tune_and_send_window_update = _send_credit
-    muxers = network.upgrader.muxer_multistream
-    connect = muxers.new_conn
+    def unread_of_peer() -> int:
+        return sum(each.muxed_conn.unread_bytes for each in network.get_connections(peer))
 
-    async def bounded(connection: Any, peer: Any) -> Any:
-        def unread() -> int:
-            of_peer = network.get_connections(peer)
-            buffers_of_each = (each.muxed_conn.stream_buffers.values() for each in of_peer)
-            return sum(buffer.counted_bytes for buffers in buffers_of_each for buffer in buffers)
-
-        muxed = await connect(connection, peer)
-        muxed.stream_buffers = _Buffers(unread)
-        socket = connection.conn.read_writer.read_write_closer.stream
-        if isinstance(socket, BufferedSocket):
-            muxed.secured_conn = secured = NoiseConnection(connection, socket)
-            muxed.streams_lock = EagerLock()
-            muxed._read_data_body = secured.read_body
-            muxed._write_frame = secured.write_frame
-        return muxed
-
-    muxers.new_conn = bounded
-
-
-_library_grow_window = YamuxStream._apply_autotune_epoch
-
-
-def _grow_window(stream: Any, buffered: int) -> int:
-    """Let the library auto-tune a receive window up to meshd's limit, and return the increase."""
-    is_far = getattr(stream, "is_link", False) and stream.conn.rtt() >= FAR_RTT_S
-    if 2 * stream.target_recv_window > (FAR_WINDOW_BYTES_MAX if is_far else WINDOW_BYTES_MAX):
-        return 0
-    growth = _library_grow_window(stream, buffered)
-    if isinstance(buffer := stream.conn.stream_buffers.get(stream.stream_id), _Buffer):
-        buffer.extra_bytes = 2 * max(0, stream.target_recv_window - WINDOW_BYTES_MAX)
-    return growth
+    await network.upgrader.muxer_multistream.select_transport(secured)
+    socket = secured.conn.read_writer.read_write_closer.stream
+    channel = NoiseChannel(secured.conn.noise_state, socket)
+    return YamuxSession(secured, peer, channel, secured._drain(None), unread_of_peer)
 
 
 def mark_as_link(stream: Any) -> None:
     """Mark a stream as a link between nodes, so that high latency allows it a larger window."""
     stream.muxed_stream.is_link = True
-
-
-_library_send_credit = YamuxStream._auto_tune_and_send_window_update
-
-
-async def _send_credit(stream: Any, *, bytes_read: int = 0) -> None:
-    """Send a yamux window update once half a window or `CREDIT_BYTES_MAX` has been read.
-
-    The library sends an update after every read, which would double the number of small frames.
-    """
-    owed = stream.owed_bytes = getattr(stream, "owed_bytes", 0) + bytes_read
-    if not bytes_read or owed >= min(stream.target_recv_window // 2, CREDIT_BYTES_MAX):
-        stream.owed_bytes = 0
-        await _library_send_credit(stream, bytes_read=owed)
 
 
 async def disable_auto_connect(host: IHost) -> None:
@@ -338,11 +253,12 @@ def _guarded(
 ) -> Callable[[INetStream], Awaitable[None]]:
     """Wrap the inbound stream handler to enforce the stream limits and contain exceptions.
 
-    An exception resets only its own stream, instead of stopping the host.
+    An exception resets only its own stream, instead of stopping the host. A stream is forgotten
+    when its handler returns, even if the peer never closes it.
     """
 
-    async def guarded(stream: INetStream) -> None:
-        connection: Any = getattr(stream, "swarm_conn", None)
+    async def guarded(stream: Any) -> None:
+        connection = stream.swarm_conn
         try:
             of_peer = network.get_connections(connection.muxed_conn.peer_id)
             if (
@@ -355,5 +271,7 @@ def _guarded(
         except Exception as error:  # noqa: BLE001 - an escaped exception stops the whole host
             logging.getLogger(__name__).debug("an inbound stream failed: %r", error)
             await stream.reset()
+        finally:
+            stream.muxed_stream.release()
 
     return guarded

@@ -60,7 +60,7 @@ async def _ask_any(host: IHost, addresses: Sequence[str], request: Join) -> tupl
                 errors.append(error)
                 continue
             try:
-                return address, await _exchange(Libp2pStream(stream, connection), request)
+                return address, await _exchange(Libp2pStream(stream), request)
             finally:
                 await hang_up(connection, within_s=1.0)
     reasons = "; ".join(error.message for error in errors)

@@ -124,6 +124,8 @@ class Libp2pLinks:
         post: Receives the events of all links.
         room: Awaited before each frame is posted. The link is not read meanwhile, which applies
             backpressure to the sender.
+        is_full: Returns whether `room` would wait. While it would not, frames are posted by the
+            task that reads the socket.
         requests: The server for requests from clients that are not nodes.
         emulate: Returns the emulated one-way delay from a node, in seconds. Infinity blocks all
             traffic with that node, including dials.
@@ -139,6 +141,7 @@ class Libp2pLinks:
         post: Callable[[Event], None],
         *,
         room: Callable[[], Awaitable[None]] | None = None,
+        is_full: Callable[[], bool] | None = None,
         requests: ClientRequests | None = None,
         emulate: Callable[[NodeId], float] | None = None,
         limits: TransportLimits | None = None,
@@ -152,6 +155,7 @@ class Libp2pLinks:
         self._emulate = emulate
         self._now = now
         self._room = room
+        self._is_full = is_full
         self._requests = requests
         self._stopping = False
         # Leave room for connections that have no link because they are opening or closing.
@@ -433,7 +437,7 @@ class Libp2pLinks:
         peer = NodeId(str(raw.muxed_conn.peer_id))
         assert self._requests is not None
         with self._uses.during(connection):
-            await self._requests.answer(protocol, peer, Libp2pStream(raw, connection))
+            await self._requests.answer(protocol, peer, Libp2pStream(raw))
         with trio.move_on_after(self.limits.link.close_seconds_max):
             await raw.reset()  # no effect if the client has ended its side, too
 
@@ -464,11 +468,12 @@ class Libp2pLinks:
         link = LinkId(self._last_link)
         emulate = self._emulate
         stream = LinkStream(
-            Libp2pStream(raw, connection),
+            Libp2pStream(raw),
             lambda frame: self._post(FrameReceived(link, frame)),
             self.limits.link,
             None if emulate is None else lambda: emulate(node),
             self._room,
+            self._is_full,
         )
         closed = trio.Event()
         since = self._now()

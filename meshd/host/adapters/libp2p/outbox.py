@@ -18,7 +18,7 @@ class Outbox:
         self._frames_max = frames_max
         self._bytes_max = bytes_max
         self._queue: SendQueue[bytes] = SendQueue()
-        self._current = memoryview(b"")
+        self._current: bytes | memoryview = b""
         """The unsent remainder of the frame that is being sent."""
         self.frames = 0
         self.bytes = 0
@@ -44,12 +44,18 @@ class Outbox:
         pieces: list[bytes | memoryview] = []
         ended = 0
         room = count
-        while room and (self._current or self._take_next_frame()):
-            piece = self._current[:room]
-            self._current = self._current[room:]
+        while room and ended < self.frames:
+            piece = self._current or self._queue.take()
+            size = len(piece)
+            if size <= room:
+                self._current = b""
+                ended += 1
+                room -= size
+            else:
+                self._current = memoryview(piece)[room:]
+                piece = memoryview(piece)[:room]
+                room = 0
             pieces.append(piece)
-            room -= len(piece)
-            ended += not self._current
         self.frames -= ended
         self.bytes -= count - room
         return b"".join(pieces), ended
@@ -57,11 +63,5 @@ class Outbox:
     def clear(self) -> None:
         """Discard all unsent data."""
         self.frames = self.bytes = 0
-        self._current = memoryview(b"")
+        self._current = b""
         self._queue = SendQueue()
-
-    def _take_next_frame(self) -> bool:
-        if not self._queue:
-            return False
-        self._current = memoryview(self._queue.take())
-        return True

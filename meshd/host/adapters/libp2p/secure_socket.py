@@ -1,18 +1,19 @@
-"""A fast path for the socket I/O, Noise messages and yamux frames of one connection.
+"""The socket of one connection and its Noise messages, once py-libp2p's handshake is over.
 
 py-libp2p makes six calls and six copies for each message, and locks state that only one task uses.
-In trio, every lock costs an iteration of the event loop, which adds up to half the CPU time of a
-blob transfer.
+In trio, every lock costs an iteration of the event loop. Here, one read decrypts all the messages
+that have arrived, and a write goes to the socket without yielding.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from typing import Any
 
 import trio
-from libp2p.io.exceptions import ConnectionClosedError, IncompleteReadError
+from cryptography.exceptions import InvalidTag
+from libp2p.io.abc import ReadWriteCloser
+from libp2p.io.exceptions import ConnectionClosedError
 from libp2p.io.trio import TrioTCPStream
 
 LENGTH_BYTES = 2
@@ -23,20 +24,11 @@ sets it.
 PLAIN_BYTES_MAX = 65_519
 """Maximum number of plaintext bytes in one Noise message."""
 
-BODY_S = 60.0
-"""Timeout in seconds for the body of a yamux frame to arrive after its header."""
-
-FRAME_BYTES_MAX = 2 << 20
-"""Maximum accepted size of a yamux frame, which is twice the ordinary maximum receive window."""
+RECEIVE_BYTES = 8 * (LENGTH_BYTES + PLAIN_BYTES_MAX + 16)
+"""Size of one socket read: eight Noise messages of maximum length, each with its 16-byte tag."""
 
 MESSAGES_A_TURN = 64
 """Number of Noise messages read before yielding, so that one peer cannot starve other tasks."""
-
-_RECEIVE_BYTES = 2 * (LENGTH_BYTES + PLAIN_BYTES_MAX + 16)
-"""Size of one socket read: two Noise messages of maximum length, each with its 16-byte tag."""
-
-_EAGER_BYTES = 4_096
-"""Size up to which data is sent without yielding to the event loop, if the socket has room."""
 
 _CLEANUP_S = 1.0
 """Seconds that a closed connection's handler may run before it is cancelled.
@@ -45,79 +37,41 @@ py-libp2p would leak a handler that never returns.
 """
 
 
-class BufferedSocket(TrioTCPStream):
-    """A TCP stream for libp2p that buffers its reads.
+class DirectSocket(TrioTCPStream):
+    """A TCP stream for libp2p that can also be read and written without the library's locks.
 
-    Noise reads a 2-byte length and then the message, and the buffer serves both from one system
-    call.
+    Args:
+        stream: The connected socket.
+        buffer: The memory into which `receive` reads. All sockets of an event loop may share it.
     """
 
-    def __init__(self, stream: trio.SocketStream) -> None:
+    def __init__(self, stream: trio.SocketStream, buffer: memoryview) -> None:
         super().__init__(stream)
         self.scope = trio.CancelScope()
         """The cancel scope of an inbound connection's handler, which expires shortly
         after `close`.
         """
-        self._unread = memoryview(b"")
-        self._was_emptied = False
-        """Whether the last receive left nothing in the socket, so that the next must wait."""
+        self._buffer = buffer
+        self._fileno = stream.socket.fileno
 
-    async def read(self, n: int | None = None) -> bytes:
-        if n != 0 and not self._unread:
-            data = await self._receive()
-            self._was_emptied = len(data) < _RECEIVE_BYTES
-            if n is None or n >= len(data):
-                return data
-            self._unread = memoryview(data)
-        data = bytes(self._unread[:n])
-        self._unread = self._unread[len(data) :]
-        return data
+    async def receive(self) -> memoryview | bytes:
+        """Wait for data, which stays valid until the task yields. It is empty at the end."""
+        while (descriptor := self._fileno()) >= 0:
+            try:
+                await trio.lowlevel.wait_readable(descriptor)
+                return self._buffer[: os.readv(self._fileno(), [self._buffer])]
+            except BlockingIOError:
+                continue
+            except (OSError, trio.ClosedResourceError):
+                break
+        return b""
 
-    async def _receive(self) -> bytes:
-        """Receive from the socket without the library's lock, since only one task reads."""
-        socket = self.stream.socket
+    def send_nowait(self, data: bytes) -> int:
+        """Send what the socket accepts at once, and return its size. `write` reports any error."""
         try:
-            if self._was_emptied and socket.fileno() >= 0:  # trio would try a read before it waits
-                await trio.lowlevel.wait_readable(socket.fileno())
-                with suppress(BlockingIOError):
-                    return os.read(socket.fileno(), _RECEIVE_BYTES)
-            return bytes(await self.stream.receive_some(_RECEIVE_BYTES))
-        except (trio.BrokenResourceError, OSError) as error:
-            if socket.fileno() < 0:  # it was closed here
-                return b""
-            raise ConnectionClosedError(f"reset by the peer: {error}", transport="tcp") from error
-        except trio.ClosedResourceError:
-            return b""
-
-    async def read_exactly(self, count: int) -> bytes:
-        """Read exactly `count` bytes, raising `IncompleteReadError` if the connection
-        ends first.
-        """
-        data = await self.read(count)
-        while len(data) < count:
-            more = await self.read(count - len(data))
-            if not more:
-                raise IncompleteReadError("the peer hung up", count, len(data))
-            data += more
-        return data
-
-    async def send(self, data: bytearray) -> int:
-        """Send as much of `data` as the socket accepts, and return the number of bytes sent.
-
-        A cancelled call sends nothing. After `close`, the data is discarded and counted as sent.
-        """
-        try:
-            if len(data) <= _EAGER_BYTES:
-                await trio.lowlevel.checkpoint_if_cancelled()
-                with suppress(BlockingIOError):
-                    return os.write(self.stream.socket.fileno(), data)
-            return await self.stream.socket.send(data)
-        except trio.ClosedResourceError:
-            return len(data)
-        except OSError as error:
-            if self.stream.socket.fileno() < 0:
-                return len(data)
-            raise ConnectionClosedError(f"reset by the peer: {error}", transport="tcp") from error
+            return os.write(self._fileno(), data)
+        except OSError:
+            return 0
 
     def get_remote_address(self) -> tuple[str, int] | None:
         """Return the peer's IP address and port. Unlike the library's method, this
@@ -134,107 +88,94 @@ class BufferedSocket(TrioTCPStream):
         await super().close()
 
 
-class EagerLock:
-    """An async lock that does not yield to the event loop when it is uncontended."""
+class NoiseChannel:
+    """Encrypts and decrypts the messages of one connection.
 
-    def __init__(self) -> None:
-        self._is_held = False
-        self._waiting = trio.lowlevel.ParkingLot()
+    One task calls `receive`, and another runs `send_backlog`. Any task may call `send`.
 
-    async def __aenter__(self) -> None:
-        if self._is_held:
-            await self._waiting.park()
-        self._is_held = True
-
-    async def __aexit__(self, *error: object) -> None:
-        self._is_held = bool(self._waiting and self._waiting.unpark())  # pass to the next waiter
-
-
-class NoiseConnection:
-    """A faster replacement for the library's `SecureSession`, used after the Noise handshake.
-
-    yamux reads from the connection in a single task, and its writes are serialised by a lock.
+    Args:
+        noise: The `NoiseConnection` of the noiseprotocol package, after its handshake.
+        socket: A `DirectSocket`, or any other transport, such as the simulator's.
     """
 
-    def __init__(self, session: Any, socket: BufferedSocket) -> None:
-        self._session = session
+    def __init__(self, noise: Any, socket: ReadWriteCloser) -> None:
+        self.backlog = bytearray()
+        """The encrypted data that the socket has not accepted yet. Callers must bound it."""
+        self._encrypt = noise.noise_protocol.cipher_state_encrypt.encrypt_with_ad
+        self._decrypt = noise.noise_protocol.cipher_state_decrypt.decrypt_with_ad
         self._socket = socket
-        self._writing = EagerLock()
-        self._noise = session.conn.noise_state
-        self._plain = memoryview(session._drain(None))
-        """The decrypted bytes of the last message that have not been read yet."""
-        self._messages = 0
-        self._unsent = bytearray()
-        """Encrypted data that is not sent yet, possibly left behind by a cancelled writer.
+        self._direct = socket if isinstance(socket, DirectSocket) else None
+        self._partial = b""
+        """The beginning of a message whose end has not arrived, with its length prefix."""
+        self._is_sending = True
+        self._filled = trio.lowlevel.ParkingLot()
+        self._drained = trio.lowlevel.ParkingLot()
 
-        The next writer sends this first, because the peer can only decrypt messages in order.
-        """
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._session, name)
-
-    async def read(self, count: int) -> bytes:
-        """Return exactly `count` decrypted bytes, or raise `IncompleteReadError` at end
-        of stream.
-        """
-        plain = self._plain
-        self._plain = memoryview(b"")  # a cancelled read must not leave half a frame
-        if not plain:
-            plain = memoryview(await self._message())
-        if len(plain) < count:
-            joined = bytearray(plain)
-            while len(joined) < count:
-                joined += await self._message()
-            plain = memoryview(joined)
-        self._plain = plain[count:]
-        return bytes(plain[:count])
-
-    async def read_body(self, length: int) -> bytes:
-        """Read the body of a yamux frame.
+    async def receive(self) -> list[bytes]:
+        """Read the socket once, and return the plaintext of the messages that are now complete.
 
         Raises:
-            trio.TooSlowError: The body is too long, late or incomplete, so that no later frame can
-                be read either. This is the only exception that makes the library close the whole
-                connection instead of one stream.
+            ConnectionClosedError: The connection has ended, or a message is empty or not authentic.
         """
-        if length > FRAME_BYTES_MAX:
-            raise trio.TooSlowError(f"a frame of {length} bytes exceeds {FRAME_BYTES_MAX}")
-        if 0 < length <= len(self._plain):
-            return await self.read(length)
+        read = await (self._direct.receive() if self._direct else self._socket.read(RECEIVE_BYTES))
+        if not read:
+            raise ConnectionClosedError("the peer hung up")
+        data = memoryview(self._partial + read if self._partial else read)
+        size = len(data)
+        messages = []
+        start = 0
+        while (body := start + LENGTH_BYTES) <= size:
+            end = body + (data[start] << 8 | data[start + 1])
+            if end > size:
+                break
+            messages.append(self._plaintext_of(data[body:end]))
+            start = end
+            if len(messages) % MESSAGES_A_TURN == 0:
+                if not data.readonly:  # Other sockets are about to reuse the buffer.
+                    data = memoryview(bytes(data))
+                await trio.lowlevel.checkpoint()
+        self._partial = bytes(data[start:])
+        return messages
+
+    def _plaintext_of(self, message: memoryview) -> bytes:
         try:
-            with trio.fail_after(BODY_S):
-                return await self.read(length)
-        except Exception as error:
-            raise trio.TooSlowError(f"a frame arrived incomplete: {error!r}") from error
+            plaintext: bytes = self._decrypt(None, message)
+        except InvalidTag:
+            raise ConnectionClosedError("a message is not authentic") from None
+        if not plaintext:  # The library also treats it as the end.
+            raise ConnectionClosedError("the peer sent an empty message")
+        return plaintext
 
-    async def _message(self) -> bytes:
-        self._messages += 1
-        if self._messages % MESSAGES_A_TURN == 0:
-            await trio.lowlevel.checkpoint()
-        length = int.from_bytes(await self._socket.read_exactly(LENGTH_BYTES), "big")
-        message: bytes = self._noise.decrypt(await self._socket.read_exactly(length))
-        if not message:  # the library also treats it as the end
-            raise IncompleteReadError("the peer sent an empty message", 1, 0)
-        return message
+    def send(self, plaintext: bytes) -> None:
+        """Send one message of up to `PLAIN_BYTES_MAX`, or add it to `backlog`. It never waits."""
+        if not self._is_sending:
+            return
+        encrypted = self._encrypt(None, plaintext)
+        data = len(encrypted).to_bytes(LENGTH_BYTES, "big") + encrypted
+        sent = self._direct.send_nowait(data) if self._direct and not self.backlog else 0
+        if sent < len(data):
+            self.backlog += data[sent:]
+            self._filled.unpark()
 
-    async def write_frame(self, data: bytes) -> None:
-        """Write one yamux frame, waiting for any frame that another stream is writing."""
-        async with self._writing:
-            await self.write(data)
+    async def drain(self) -> None:
+        """Wait until the socket has accepted the backlog, or sending has stopped."""
+        if self.backlog:
+            await self._drained.park()
 
-    async def write(self, data: bytes) -> None:
-        """Encrypt and send `data`, split into as many Noise messages as needed.
+    async def send_backlog(self) -> None:
+        """Write the backlog whenever there is one. Once this has ended, messages are discarded.
 
-        If the call is cancelled after encrypting, the next write sends the remainder first.
+        Raises:
+            IOException: The connection has broken.
         """
-        await self._flush()
-        for start in range(0, len(data), PLAIN_BYTES_MAX):
-            sealed = self._noise.encrypt(data[start : start + PLAIN_BYTES_MAX])
-            self._unsent += len(sealed).to_bytes(LENGTH_BYTES, "big")
-            self._unsent += sealed
-        await self._flush()
-
-    async def _flush(self) -> None:
-        while self._unsent:
-            sent = await self._socket.send(self._unsent)
-            del self._unsent[:sent]
+        try:
+            while True:
+                while data := bytes(self.backlog):
+                    await self._socket.write(data)
+                    del self.backlog[: len(data)]
+                self._drained.unpark_all()
+                await self._filled.park()
+        finally:
+            self._is_sending = False
+            self.backlog.clear()
+            self._drained.unpark_all()

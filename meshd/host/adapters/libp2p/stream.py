@@ -1,12 +1,13 @@
 """Sends and receives the frames of one link over a byte stream.
 
 This module limits the queues, batches small frames into larger writes, and can emulate light delay
-and bandwidth. It does not import libp2p: any object with `read`, `write` and `finish` will do.
+and bandwidth. It does not import libp2p: any `DirectStream` will do.
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -36,9 +37,7 @@ together, and a slow link would then be idle for a round trip after each window.
 """
 
 YAMUX_STALL_S = 5.0
-"""Seconds after which py-libp2p fails a write that flow control blocks. The library
-hard-codes it.
-"""
+"""Seconds after which a write fails if flow control blocks it, as it does in py-libp2p."""
 
 BURST_S = 0.02
 """Burst allowance of the emulated link's token bucket, in seconds. It makes up for late timers."""
@@ -59,6 +58,26 @@ class ByteStream(Protocol):
     async def finish(self) -> None:
         """Half-close the stream, telling the peer that nothing more will be written."""
         ...
+
+
+class DirectStream(Protocol):
+    """A byte stream that switches tasks only under backpressure. Waits may raise `StreamLost`."""
+
+    async def feed(self, consume: Callable[[bytes | memoryview], bool]) -> bool:
+        """Have `consume` called with incoming data, possibly by another task.
+
+        Returns:
+            True as soon as `consume` returns False, or False once the peer has closed its side.
+        """
+
+    def write_nowait(self, data: bytes) -> bool:
+        """Begin a write, and return whether it is complete. If not, the caller awaits `drain`."""
+
+    async def drain(self) -> None:
+        """Wait until the last write is complete."""
+
+    async def finish(self) -> None:
+        """Half-close the stream, telling the peer that nothing more will be written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,15 +126,17 @@ class LinkStream:
         delay: Returns the emulated delay in seconds for data that has just been read. Infinity
             drops the data. With None, frames are delivered at once.
         room: Awaited before each delivery, which applies backpressure to the sender.
+        is_full: Returns whether `room` would wait. If not, the delivery does without it.
     """
 
     def __init__(
         self,
-        stream: ByteStream,
+        stream: DirectStream,
         deliver: Callable[[bytes], None],
         limits: LinkLimits,
         delay: Callable[[], float] | None = None,
         room: Callable[[], Awaitable[None]] | None = None,
+        is_full: Callable[[], bool] | None = None,
     ) -> None:
         self.counts = LinkCounts()
         self.code: str | None = None
@@ -126,8 +147,12 @@ class LinkStream:
         self._limits = limits
         self._delay = delay
         self._room = room
+        self._is_full = is_full or (lambda: room is not None)
+        self._decoder = FrameDecoder()
+        self._undelivered: deque[bytes] = deque()
+        """The frames of the last read that have to wait for room or for the emulated delay."""
         self._outbox = Outbox(limits.outbox_frames_max, limits.outbox_bytes_max)
-        self._outbox_changed = trio.Event()
+        self._idle_writer = trio.lowlevel.ParkingLot()
         self._held = LightDelayQueue(limits.held_frames_max, limits.held_bytes_max)
         self._free_at = -math.inf
         """The trio time at which the rate-limited link will have sent everything written so far."""
@@ -137,8 +162,6 @@ class LinkStream:
         """
         self._receiving = trio.CancelScope()
         self._sending = trio.CancelScope()
-        self._write_timer = trio.CancelScope()
-        """The timeout of the current write. Moving a deadline is cheaper than making a scope."""
 
     async def run(self) -> None:
         """Read and write frames until the link closes and any graceful close has completed."""
@@ -162,8 +185,9 @@ class LinkStream:
         self._receiving.cancel()
         if gracefully:
             self._sending.deadline = trio.current_time() + self._limits.close_seconds_max
-            self._outbox_changed.set()
+            self._idle_writer.unpark()
         else:
+            self._outbox.clear()
             self._sending.cancel()
 
     # --- out --------------------------------------------------------------------------------------
@@ -176,24 +200,23 @@ class LinkStream:
         if self.code is not None or self._held_code:
             self.counts.frames_dropped += 1
         elif self._outbox.put(frame, priority):
-            self._outbox_changed.set()
+            if self._outbox.frames == 1:
+                self._idle_writer.unpark()
         else:
             self.counts.frames_dropped += 1 + len(self._outbox)
             self.close("outbox-full")
 
     async def _send_outbox(self) -> None:
-        with self._sending, self._write_timer:
+        with self._sending:
             while self._outbox or self.code is None:
                 if self._outbox:
                     await self._send_batch(WRITE_BYTES_MAX)
                     continue
-                self._outbox_changed = trio.Event()
-                await self._outbox_changed.wait()
+                await self._idle_writer.park()
                 if len(self._outbox) > 1 and self._outbox.bytes >= SPLIT_BYTES_MIN:
                     await self._send_batch(min(WRITE_BYTES_MAX, self._outbox.bytes * 2 // 3))
+            await trio.lowlevel.checkpoint_if_cancelled()
             await self._stream.finish()
-        if self._write_timer.cancel_called:
-            self.close("write-timeout")
 
     async def _send_batch(self, bytes_max: int) -> None:
         batch, frames = self._outbox.take(bytes_max)
@@ -201,38 +224,57 @@ class LinkStream:
             begin = max(self._free_at, trio.current_time() - BURST_S)
             self._free_at = begin + len(batch) * 8e-6 / self._limits.rate_mbps
             await trio.sleep_until(self._free_at)
+        if self._stream.write_nowait(batch) or await self._drain():
+            self.counts.bytes_out += len(batch)
+            self.counts.frames_out += frames
+
+    async def _drain(self) -> bool:
+        """Wait for a blocked write, and return whether it succeeded. If not, the link ends."""
         started = trio.current_time()
-        self._write_timer.deadline = started + self._limits.write_seconds_max
         try:
-            await self._stream.write(batch)
+            with trio.fail_after(self._limits.write_seconds_max):
+                await self._stream.drain()
+                return True
+        except trio.TooSlowError:
+            self.close("write-timeout")
         except StreamLost:
             stalled = trio.current_time() - started >= YAMUX_STALL_S
             self._end_after_held("write-timeout" if stalled else "peer-closed")
-            # Outgoing frames are lost, but delayed incoming frames are still delivered.
-            self._outbox.clear()
-        else:
-            self.counts.bytes_out += len(batch)
-            self.counts.frames_out += frames
-        self._write_timer.deadline = math.inf
+        # Outgoing frames are lost, but delayed incoming frames are still delivered.
+        self._outbox.clear()
+        return False
 
     # --- in ---------------------------------------------------------------------------------------
 
     async def _receive(self) -> None:
-        decoder = FrameDecoder()
+        """Deliver the frames that `_on_data` had to leave, and close the link at its end."""
         code = "peer-closed"
         try:
-            while data := await self._stream.read(READ_BYTES_MAX):
+            while await self._stream.feed(self._on_data):
                 due = trio.current_time() + (self._delay() if self._delay else 0.0)
-                self.counts.bytes_in += len(data)
-                for frame in decoder.feed(data):
-                    await self._on_frame(frame, due)
-                decoder.check()
-            decoder.close()
+                while self._undelivered:
+                    await self._on_frame(self._undelivered.popleft(), due)
+                self._decoder.check()
+            self._decoder.close()
         except ProtocolError as error:
             code = error.code
         except StreamLost:
             pass
         self._end_after_held(code)
+
+    def _on_data(self, data: bytes | memoryview) -> bool:
+        """Deliver the frames that `data` completes, or return False if `_receive` has to go on."""
+        self.counts.bytes_in += len(data)
+        frames = self._undelivered
+        try:
+            frames += self._decoder.feed(data)
+            self._decoder.check()
+        except ProtocolError:
+            return False  # The decoder raises it again, after the valid frames are delivered.
+        while frames and self._delay is None and self.code is None and not self._is_full():
+            self.counts.frames_in += 1
+            self._deliver(frames.popleft())
+        return not frames
 
     async def _on_frame(self, frame: bytes, due: float) -> None:
         if due == math.inf:
