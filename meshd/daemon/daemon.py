@@ -138,6 +138,8 @@ class DaemonEnvironment:
     """Spacecraft that the `craft` setting may name besides the built-in ones and files."""
     records_passes: bool = field(default=True, kw_only=True)
     """Whether the daemons keep a record of their passes. A simulation has a report instead."""
+    limits: TransportLimits = field(default_factory=TransportLimits, kw_only=True)
+    """The limits and timeouts of each daemon's links."""
 
     def lattice_of(self, source: PlanSource | None) -> LatticeSearches | None:
         """Return the shared lattice of a constellation, or None if it has contact plans."""
@@ -521,7 +523,7 @@ class Daemon:
             room=self.driver.wait_for_capacity,
             requests=self.requests,
             emulate=partial(shared.light_seconds, self) if held else None,
-            limits=TransportLimits(link=LinkLimits(rate_mbps=self.config.emulate_rate_mbps)),
+            limits=replace(shared.limits, link=LinkLimits(rate_mbps=self.config.emulate_rate_mbps)),
             transport=shared.transport(self),
             now=shared.clock.now,
         )

@@ -59,6 +59,12 @@ class DemoFacts(msgspec.Struct, frozen=True):
     """Real duration of the whole run, including the start of the daemons."""
 
 
+def held_environment(config: Config, slots: int | None = None) -> DaemonEnvironment:
+    """Return what a demo's daemons share, with a clock that waits at `EPOCH` for its release."""
+    clock = HeldClock(parse_instant(EPOCH), config.speed)
+    return DaemonEnvironment(clock, WorkerPool(slots, sandbox=Sandbox(config.sandbox)))
+
+
 @dataclass(slots=True)
 class Demo:
     """One run of the main demo, with its settings."""
@@ -75,7 +81,7 @@ class Demo:
     """The directory in which the daemons' homes are created."""
     record: Path | None = None
     """The directory in which each daemon's events are recorded as SITE.rec, or None for none."""
-    share: Callable[[Config], DaemonEnvironment] = DaemonEnvironment.for_config
+    share: Callable[[Config], DaemonEnvironment] = held_environment
     """Factory for the environment that the daemons share. A simulator substitutes its own."""
     on_page: Callable[[DashboardAnswer], None] | None = None
     """Callback that receives the address of London's dashboard, or None to open no dashboard.
@@ -97,7 +103,10 @@ class Demo:
     async def show(self, fleet: DaemonFleet, digits: DigitsJob, started: float) -> DemoFacts:
         """Run the demo's three steps (links, route and job) on a fleet that has been started."""
         probe = FleetProbe(fleet)
+        # With a running clock, slow handshakes would count as failures. On a busy machine, the
+        # gossip about those leaves no time for the remaining handshakes.
         links = await probe.wait_linked(self.tell)
+        await fleet.release()
         self.tell(f"{links.up} lasers and ground links up, of {links.planned} planned now")
         route = await probe.measure("London", "Sydney", PINGS, self.tell)
         self._tell_route(route)
@@ -203,9 +212,7 @@ async def running_fleet(
 
     The daemons share one worker pool, which runs `slots` shards at once, or one for each core.
     """
-    clock = HeldClock(parse_instant(EPOCH), config.speed)
-    pool = WorkerPool(slots, sandbox=Sandbox(config.sandbox))
-    async with open_working_fleet(DaemonEnvironment(clock, pool)) as fleet:
+    async with open_working_fleet(held_environment(config, slots)) as fleet:
         await start_daemons(fleet, config, tell, choose=choose)
-        await fleet.release(clock)
+        await fleet.release()
         yield fleet

@@ -21,11 +21,22 @@ from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.up import first_error
 from meshd.host.adapters.clock import MissionClock
+from meshd.host.adapters.libp2p.links import TransportLimits
 from meshd.host.config import Config
 from protocols.types import SECOND, Instant, NodeId
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
+
+HANDSHAKES_MAX = 32
+"""Maximum number of concurrent handshakes in a fleet that runs a demo (admission control).
+
+The daemons share one thread. On a busy machine, a hundred handshakes at once would all time out,
+and so would their retries.
+"""
+
+HANDSHAKE_S = 90.0
+"""Timeout of such a handshake. On loopback a dead peer refuses at once, so a silent one is slow."""
 
 
 @dataclass(slots=True)
@@ -111,11 +122,16 @@ class DaemonFleet:
         for daemon in self.daemons.values():
             daemon.driver.post(RecordsLoaded(roster))
 
-    async def release(self, clock: HeldClock) -> None:
-        """Start a paused clock, and wake all daemons so that they reschedule their timers."""
+    async def release(self) -> None:
+        """Start the clock if it is paused, and wake all daemons to reschedule their timers."""
+        clock = self.shared.clock
+        if not isinstance(clock, HeldClock):
+            return
         await clock.start_at(clock.real())
         for daemon in self.daemons.values():
             daemon.driver.post(TimerFired())
+            if daemon.plan_source is not None:
+                daemon.plan_source.updates.wake()
 
     def name_of(self, node: NodeId) -> str:
         """Return the name of the running daemon with this node id, or the id if there is none."""
@@ -157,6 +173,11 @@ async def open_working_fleet(
     Raises:
         MeshError: The first error of any of its tasks, instead of an exception group.
     """
+    shared.limits = TransportLimits(
+        shared_dials=trio.CapacityLimiter(HANDSHAKES_MAX),
+        handshake_s=HANDSHAKE_S,
+        negotiate_s=HANDSHAKE_S,
+    )
     try:
         async with trio.open_nursery() as nursery, open_fleet(shared, folder, keep) as fleet:
             await nursery.start(shared.pool.run)

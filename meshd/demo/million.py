@@ -20,22 +20,18 @@ import trio
 from meshd.base.watchdog import Watchdog
 from meshd.core import LivenessHinted, RecordsLoaded
 from meshd.daemon.api.schema import NodeRequest, TraceAnswer
-from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.planner import PlanSource, plan_source_of
 from meshd.daemon.site_lookup import SiteLookup
 from meshd.daemon.up import freeze_garbage
-from meshd.demo.constellation import Demo, Tell
+from meshd.demo.constellation import Demo, Tell, held_environment
 from meshd.demo.corridor import VICTIM_HOP, corridor, links_of
 from meshd.demo.digits_job import load_digits
-from meshd.demo.fleet import DaemonFleet, HeldClock, open_working_fleet
+from meshd.demo.fleet import DaemonFleet, open_working_fleet
 from meshd.demo.measurements import ANSWER_S, RETRY_S, STALL_S, FleetProbe, JobFacts
 from meshd.examples import DIGITS
-from meshd.host.adapters.clock import parse_instant
 from meshd.host.config import Config
-from meshd.host.workers.pool import WorkerPool
-from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.orbits.lattice import Lattice
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import MeshError
@@ -98,8 +94,8 @@ async def run_million_demo(
     """
     started = trio.current_time()
     config = demo.config(constellation, CITIES, EPOCH)
-    clock = HeldClock(parse_instant(EPOCH), config.speed)
-    shared = DaemonEnvironment(clock, WorkerPool(sandbox=Sandbox(config.sandbox)))
+    shared = held_environment(config)
+    clock = shared.clock
     source = plan_source_of(config)
     searches = shared.lattice_of(source)
     assert source is not None and searches is not None
@@ -117,7 +113,7 @@ async def run_million_demo(
         await follower.catch_up()
         demo.tell(f"{fleet.started} daemons up: the path, its repairs, and satellites for the job")
         freeze_garbage()
-        await fleet.release(clock)
+        await fleet.release()
         async with trio.open_nursery() as following:
             following.start_soon(follower.run)
             probe = PathProbe(fleet, lattice, lattice.name_of(victim))

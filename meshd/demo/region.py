@@ -93,7 +93,7 @@ async def region_demo(place: str, tell: Tell) -> RegionFacts:
     async with open_working_fleet(shared) as fleet:
         await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
-        await fleet.release(clock)
+        await fleet.release()
         services = fleet.daemons[city].api.services
         await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")

@@ -147,7 +147,7 @@ async def test_a_job_crosses_passes_that_open_late_and_break(tmp_path: Path) -> 
         s2 = await start(fleet, "s2", allow_command=True, **await gate.settings())
         notes = count_notes(fleet)
         fleet.load_presences()
-        await fleet.release(clock)
+        await fleet.release()
 
         await sleep_until(1)
         await open_gate()

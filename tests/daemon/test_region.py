@@ -55,7 +55,7 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
             await fleet.start(name, replace(RING, satellite=name), source)
         await shared.pool.start_all()
         fleet.load_presences()
-        await fleet.release(clock)
+        await fleet.release()
         services = home.api.services
         counted = [0]
         await services.start(StartServiceRequest("count", COUNT, 20.0))

@@ -74,8 +74,12 @@ class TransportLimits:
     """Maximum number of pending dials, queued ones included. Further dials fail at once."""
     dials_at_once_max: int = 16
     """Maximum number of dials that run concurrently. The others wait in a queue."""
+    shared_dials: trio.CapacityLimiter | None = None
+    """A limit on the concurrent dials of several daemons, in place of `dials_at_once_max`."""
     dial_s: float = 10.0
     """Timeout for establishing a connection."""
+    handshake_s: float | None = None
+    """Replaces `dial_s` for real connections. An emulated silence still lasts for `dial_s`."""
     negotiate_s: float = 10.0
     """Timeout for each protocol negotiation, and the longest that a connection may stay idle."""
     link: LinkLimits = field(default_factory=LinkLimits)
@@ -167,7 +171,9 @@ class Libp2pLinks:
         self._uses = ConnectionUses()
         self._dials = 0
         self._pings = 0
-        self._dial_limiter = trio.CapacityLimiter(self.limits.dials_at_once_max)
+        self._dial_limiter = self.limits.shared_dials or trio.CapacityLimiter(
+            self.limits.dials_at_once_max
+        )
         self._last_link = 0
 
     # --- LinkPort ---------------------------------------------------------------------------------
@@ -399,7 +405,7 @@ class Libp2pLinks:
                         node,
                         resolved,
                         PROTOCOL,
-                        dial_s=limits.dial_s,
+                        dial_s=limits.handshake_s or limits.dial_s,
                         negotiate_s=limits.negotiate_s,
                     )
             except MeshError as error:
