@@ -521,6 +521,7 @@ class Daemon:
             listen,
             self.driver.post,
             room=self.driver.wait_for_capacity,
+            is_full=self.driver.is_full,
             requests=self.requests,
             emulate=partial(shared.light_seconds, self) if held else None,
             limits=replace(shared.limits, link=LinkLimits(rate_mbps=self.config.emulate_rate_mbps)),

@@ -302,11 +302,12 @@ class Driver:
 
     async def wait_for_capacity(self) -> None:
         """Wait until the inbox has room. Links call this before posting a frame (backpressure)."""
-        while self._is_full():
+        while self.is_full():
             self.inbox_full += 1
             await self._room.park()
 
-    def _is_full(self) -> bool:
+    def is_full(self) -> bool:
+        """Return whether links must wait before they post another frame."""
         return (
             self._inbox_frames >= INBOX_FRAMES_MAX
             or self._inbox_bytes >= INBOX_BYTES_MAX
@@ -314,7 +315,7 @@ class Driver:
         )
 
     def _announce_room(self) -> None:
-        if self._room and not self._is_full():
+        if self._room and not self.is_full():
             self._room.unpark_all()
 
     @contextmanager
