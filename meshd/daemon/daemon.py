@@ -201,6 +201,8 @@ class DaemonEnvironment:
             injector,
             daemon.accelerators,
             pythons,
+            # A fleet may be a simulation, whose events must not depend on real run times.
+            daemon.node.scheduler.runner.queued_behind if self.standalone else lambda run: (),
         )
 
     def seed(self, daemon: Daemon) -> str | int:

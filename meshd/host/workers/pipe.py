@@ -4,7 +4,7 @@ The pool writes one `Assignment` at a time to stdin, and the worker replies to e
 `ShardFinished` on stdout. Both are msgpack with a four-byte big-endian length prefix. The worker's
 first message has the code `READY` and means that its libraries are loaded. While a command
 runs, the pool may write nil to stop it, and the worker may write a message with the code
-`LISTENING`.
+`LISTENING`. The reply to a batch is one message for each shard that succeeded, then `BATCH_END`.
 
 Workers import this module, so it must not import trio or libp2p.
 """
@@ -20,13 +20,19 @@ import msgspec
 from meshd.core import RunShard, ShardFinished
 from meshd.host.workers.sandbox.confinement import Confinement
 from protocols.errors import MeshError
-from protocols.types import Cid
+from protocols.types import MILLISECOND, Cid
 
 READY = "ready"
 """The code of a worker's first message, which reports that the worker has finished starting."""
 
 LISTENING = "listening"
 """The code of a worker's notice that its command listens on the TCP port in the message."""
+
+BATCH_END = "batch-end"
+"""The code of the last message of a worker's reply to a batch."""
+
+BATCH_RUN_NS = 40 * MILLISECOND
+"""Time limit of a shard in a batch, and the time after which a batch starts no further shard."""
 
 COMMANDS_OPTION = "--commands"
 """The option of a worker that runs only commands, and so loads no runtime."""
@@ -66,6 +72,8 @@ class Assignment(NamedTuple):
     """The path of a WebAssembly module's machine code, or None if the worker must compile it."""
     confinement: Confinement | None = None
     """The confinement of a command, or None if it runs without a sandbox."""
+    batch: tuple[RunShard, ...] = ()
+    """The shards to run in order, beginning with `shard`, if this is a batch (see `batches`)."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

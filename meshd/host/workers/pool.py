@@ -36,6 +36,7 @@ from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardL
 from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.processes import usable_cores
+from meshd.host.workers.batches import QueuedBehind, RunBatches
 from meshd.host.workers.child.limits import out_of_memory
 from meshd.host.workers.child.run_folder import RunFolder, text_end
 from meshd.host.workers.compiled_modules import CompiledModules
@@ -117,7 +118,9 @@ class ShardWorkers:
         inject_upset: InjectUpset | None = None,
         accelerators: tuple[str, ...] = (),
         pythons: NodePythons | None = None,
+        queued_behind: QueuedBehind = lambda run: (),
     ) -> None:
+        self.batches = RunBatches(blobs, queued_behind)
         self.pool = pool
         self.pythons = pythons or NodePythons(
             own_interpreter(), EnvironmentCache(blobs.folder.with_name(ENVIRONMENTS_FOLDER))
@@ -151,9 +154,14 @@ class ShardWorkers:
             self._post,
             self._finish,
             self.pool.network,
+            self.batches,
             self.inject_upset,
             self.accelerators,
         )
+        early = self.batches.take_result(shard)
+        if early is not None and early.data is not None:
+            self.post(run.hold_output(early, early.data))
+            return
         if not self.pool.offer(run):
             message = f"{self.pool.queue_max} shards are already queued"
             self.post(ShardFinished(shard.run, "executor-full", message))
@@ -365,6 +373,7 @@ class _Run:
     post: Post
     finish: Callable[[ShardFinished], None]
     network: HostNetwork
+    batches: RunBatches
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
     stopped: bool = False
@@ -392,13 +401,17 @@ class _Run:
                 await trio.to_thread.run_sync(self.blobs.flush)
             self.output = self.blobs.fresh_path()
             is_plain = self.inject_upset is None and not self.shard.options.live_output
+            if is_plain and (early := await self.batches.run(worker, self.shard)):
+                return self.ended(*_STOPPED) if self.stopped else early
             with self.blobs.using(*names) as paths:
                 files = dict(zip(names, map(str, paths), strict=True))
                 task = Assignment(self.shard, files, str(self.output), self.accelerators, is_plain)
                 finished = await self._assign(worker, task)
-            if finished.code != "ok" or self.shard.kind == "onnx":
-                return finished
-            return await self._take_archive(worker.run_folder.out_archive, finished)
+            if finished.code == "ok" and self.shard.kind != "onnx":
+                finished = await self._take_archive(worker.run_folder.out_archive, finished)
+            is_plain = finished.data is not None and not (self.archive or self.stderr_bytes)
+            self.batches.on_single_run(self.shard, finished.wall_ns, is_plain=is_plain)
+            return finished
         except (MeshError, OSError) as error:
             failure = _worker_failure(error)
             return self.ended(failure.code, failure.message)

@@ -13,9 +13,10 @@ import socket
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -35,6 +36,8 @@ from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.child.staging import run_staged
 from meshd.host.workers.child.watch import FileWatch
 from meshd.host.workers.pipe import (
+    BATCH_END,
+    BATCH_RUN_NS,
     BROKER_OPTION,
     COMMANDS_OPTION,
     LISTENING,
@@ -75,13 +78,32 @@ def main() -> None:
     assignments: queue.SimpleQueue[Assignment] = queue.SimpleQueue()
     _send(stdout, ShardFinished("", READY))
     threading.Thread(target=_read_stdin, args=(assignments, control), daemon=True).start()
+    run = partial(run_staged, worker.run, files=files) if is_confined else worker.run
     while True:
         task = assignments.get()
-        _send(stdout, run_staged(worker.run, task, files) if is_confined else worker.run(task))
+        _send(stdout, *(_run_batch(task, run, worker) if task.batch else [run(task)]))
 
 
-def _send(stdout: BinaryIO, finished: ShardFinished) -> None:
-    stdout.write(encode_message(finished))
+def _run_batch(
+    task: Assignment, run: Callable[[Assignment], ShardFinished], worker: Worker
+) -> list[ShardFinished]:
+    """Run a batch until its time is up or a shard is not a plain success; return the replies."""
+    deadline = time.perf_counter_ns() + BATCH_RUN_NS
+    replies = []
+    for shard in task.batch:
+        finished = run(
+            task._replace(shard=replace(shard, wall_ns=min(shard.wall_ns, BATCH_RUN_NS)))
+        )
+        if finished.data is None or finished.wall_ns > shard.wall_ns or worker.has_side_outputs():
+            break
+        replies.append(replace(finished, out_files=()))
+        if time.perf_counter_ns() > deadline:
+            break
+    return [*replies, ShardFinished("", BATCH_END)]
+
+
+def _send(stdout: BinaryIO, *replies: ShardFinished) -> None:
+    stdout.write(b"".join(map(encode_message, replies)))
     stdout.flush()
 
 
@@ -118,6 +140,11 @@ class Worker:
     def clear_leftovers(self) -> None:
         """Remove the files that a program of a killed worker has made hard to delete."""
         self._run_folder.clear()
+
+    def has_side_outputs(self) -> bool:
+        """Return whether the latest program has written to stderr, or has left files in `out/`."""
+        folder = self._run_folder
+        return folder.stderr.stat().st_size > 0 or os.access(folder.out_archive, os.F_OK)
 
     def load_runtimes(self) -> None:
         """Import onnxruntime and wasmtime now, so that no shard's limits have to cover that."""

@@ -10,7 +10,7 @@ informs the coordinators. Worker processes are controlled through the effects `R
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from operator import attrgetter, itemgetter
 
 from msgspec import UNSET
@@ -21,6 +21,7 @@ from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
     RunReleased,
+    RunShard,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
@@ -644,6 +645,13 @@ class ShardRunner:
             effects += self._run(self.held[lease], now)
         returned = self._give_back_late(unpowered, now) or self._preempt(now)
         return [*effects, *returned, *self._start(now)] if returned else effects
+
+    def queued_behind(self, run: str) -> Iterator[RunShard]:
+        """Yield the shards of a run's job that wait only for a slot. This changes nothing."""
+        job = self._runs[run].offer.job if run in self._runs else None
+        for shard in self.held.values():
+            if shard.state is RunState.QUEUED and shard.offer.job == job:
+                yield shard.run_order()
 
     def _run(self, shard: HeldShard, now: Instant) -> list[Effect]:
         """Hand a shard that has got its slots to a worker, with a warning if it is too large."""
