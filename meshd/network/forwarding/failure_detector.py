@@ -146,6 +146,14 @@ class FailureDetector:
                 watch.is_probed = False
                 self._liveness.on_heard(link)
 
+    def postpone(self, now: Instant) -> None:
+        """Move the timer back after a received heartbeat, so that it does not fire in vain.
+
+        A deadline that has passed stays, because its lateness reveals a stall of this node.
+        """
+        if self._deadline is not None and now < self._deadline:
+            self._deadline = max(self._deadline, min(map(self._next_at, self._watches)))
+
     def on_heartbeat_reply(self, link: LinkId, sent_at: Instant, now: Instant) -> None:
         """Take a delay sample from the reply to a heartbeat that was sent at `sent_at`."""
         watch = self._watches.get(link)

@@ -409,6 +409,7 @@ class Neighbours(DeadlineReporter):
     def _on_heartbeat(self, link: LinkId, beat: Heartbeat, now: Instant) -> list[Effect]:
         neighbour = self._links[link]
         is_measured = neighbour.standing and self._ready.get(neighbour.node) == link
+        self._detector.postpone(now)
         if not beat.answers:
             beats = [Heartbeat(now, beat.sent_at)]
             if is_measured and self._detector.take_probe(link, now):
