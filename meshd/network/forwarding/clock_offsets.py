@@ -118,6 +118,8 @@ class LinkClocks:
         known = self._links.get(link)
         if known is None:
             return packet, False
+        if now < known.measured_at + self._fresh_ns:
+            return translated(packet, known.ahead_ns), False
         stamp = packet.hops[-1].arrived_at
         left_ns = expiry(packet) - stamp + AGREEMENT_NS
         age_max_ns = min(left_ns, self._router.pace.stretch(HELD_NS))

@@ -154,7 +154,7 @@ class Lane:
         flight_bytes = self.flight_bytes + size_bytes
         if flight_bytes <= FLIGHT_BYTES_MAX and flight_bytes * self.byte_ns <= ALLOWANCE_NS:
             return False  # No window is that small, so it need not be computed.
-        if flight_bytes > self.window_bytes and flight_bytes > self._small_window_bytes(size_bytes):
+        if flight_bytes > self._small_window_bytes(size_bytes) and flight_bytes > self.window_bytes:
             return True
         is_link_full = self._link.flight_bytes + size_bytes > LINK_FLIGHT_BYTES_MAX
         return is_link_full and flight_bytes > FLIGHT_BYTES_MAX
