@@ -10,7 +10,7 @@ class DeadlineReporter:
 
     The node reads the deadline of any other machine after each event that the machine handles.
     Reporting suits a machine whose frequent events leave its timers alone. A needless report costs
-    one call, but a missing one loses a timer, which `tests/node/test_dispatch.py` looks for.
+    one call, but a missing one loses a timer. `tests/node/test_subscribers.py` looks for those.
 
     Attributes:
         report_deadline: Tells the node that the deadline may differ when the present event ends.

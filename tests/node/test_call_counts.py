@@ -1,0 +1,17 @@
+"""The work of nodes for a shard, a packet and an idle minute does not grow unnoticed."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from tests.node.call_counts import CALLS_MAX, WORKLOADS
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", WORKLOADS)
+def test_nodes_stay_within_their_budget_of_calls(name):
+    calls = sum(WORKLOADS[name]().values())
+    advice = "compare `python -m tests.node.call_counts --top 40` before and after your change"
+    assert calls <= CALLS_MAX[sys.version_info[:2]][name], advice
