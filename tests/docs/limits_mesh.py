@@ -148,6 +148,12 @@ LINKS = (
         "libp2p ping streams that keep a connection open",
         "meshd.host.adapters.libp2p:PINGS_MAX",
     ),
+    Limit("yamux streams on one connection", "meshd.host.adapters.libp2p:SESSION_STREAMS_MAX"),
+    Limit(
+        "unsent replies at which a connection is no longer read",
+        "meshd.host.adapters.libp2p:BACKLOG_BYTES_MAX",
+        "bytes",
+    ),
     Limit("libp2p streams with one peer", "meshd.host.adapters:STREAMS_PER_PEER_MAX"),
     Limit("unread data received from one peer", "meshd.host.adapters:UNREAD_PER_PEER_MAX", "bytes"),
     Limit(
