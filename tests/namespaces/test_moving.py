@@ -38,7 +38,9 @@ def reaches(home: Path, name: str) -> bool:
 
 
 @pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
-@pytest.mark.parametrize("listen", ["10.77.0.3:4001", "/ip4/0.0.0.0/tcp/4001"])
+@pytest.mark.parametrize(
+    "listen", [pytest.param("10.77.0.3:4001", marks=pytest.mark.extended), "/ip4/0.0.0.0/tcp/4001"]
+)
 def test_a_dialled_laptop_moves_and_is_later_started_elsewhere(listen: str, tmp_path: Path) -> None:
     network, homes = Network(4), [tmp_path / name for name in ("server", "box", "laptop")]
     server, box, laptop = homes

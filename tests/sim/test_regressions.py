@@ -323,7 +323,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     [
         "whole-during-partition",
         "roll-call-at-the-end",
-        "standby-between-contacts",
+        pytest.param("standby-between-contacts", marks=pytest.mark.extended),
         "link-closed-while-meeting",
         "loss-report-behind-failed-commit",
         "link-state-lost-at-the-end",
