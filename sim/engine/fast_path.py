@@ -231,6 +231,7 @@ class FastPath(LinkLayer):
         assert isinstance(arrived, PayloadArrived)
         if packet.port != PING_PORT:
             simulator.recorder.record(arrived, simulator.now)
+            return
         for pong in self._echo.handle(arrived, simulator.now):
             assert isinstance(pong, PayloadOffered)
             if not self.offer(host, pong):

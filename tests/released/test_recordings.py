@@ -23,11 +23,14 @@ from tests.released.mixed_mesh import RELEASES, released_tree
 FOLDER = Path(__file__).parent
 RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
 
-FIRST_CHANGED = {name: (1, "Started") for name in RECORDINGS if name < "0.5.0"}
+FIRST_CHANGED = {name: (1, "Started") for name in RECORDINGS if name < "0.5.0"} | {
+    "0.5.0/London.rec": (12, "TimerFired")
+}
 """For each recording, the number and type of the first event to which a node now reacts otherwise.
 
-A node stores its steady clock as it starts, which no release before 0.5.0 did. A recording that is
-not listed must replay to its end.
+A node stores its steady clock as it starts, which no release before 0.5.0 did. It sets no timer for
+the retry of an answered heartbeat, as 0.5.0 did. A recording that is not listed must replay to
+its end.
 """
 
 

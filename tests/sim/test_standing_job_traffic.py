@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import Event, PayloadArrived
-from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.node.node import Node
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Instant
 from sim.scenario.actions import Submit
@@ -15,15 +15,15 @@ from tests.sim.standing_worlds import SATELLITE, files, publish, running, until
 
 
 def watch(monkeypatch: pytest.MonkeyPatch) -> list[Event]:
-    """Return a list that collects the events that all schedulers handle from now on."""
+    """Return a list that collects the events and signals that all nodes deliver from now on."""
     events: list[Event] = []
-    handle = Scheduler.handle
+    handle = Node._deliver
 
-    def record(self: Scheduler, event: Event, now: Instant) -> object:
+    def record(self: Node, event: Event, now: Instant) -> object:
         events.append(event)
         return handle(self, event, now)
 
-    monkeypatch.setattr(Scheduler, "handle", record)
+    monkeypatch.setattr(Node, "_deliver", record)
     return events
 
 
