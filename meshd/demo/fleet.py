@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.core import RecordsLoaded, TimerFired
+from meshd.core import RecordsLoaded
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.up import first_error
@@ -129,7 +129,7 @@ class DaemonFleet:
             return
         await clock.start_at(clock.real())
         for daemon in self.daemons.values():
-            daemon.driver.post(TimerFired())
+            daemon.driver.wake()
             if daemon.plan_source is not None:
                 daemon.plan_source.updates.wake()
 

@@ -123,7 +123,7 @@ def test_a_reported_error_counts_once_a_measurement_supports_it(
     folder = RunFolder(tmp_path / "run")
     folder.work.mkdir(parents=True)
     folder.stderr.write_text("Too many open files\nNo space left on device\n")
-    shard = SimpleNamespace(output_bytes_max=1, memory_bytes=1, scratch_bytes_max=0)
+    shard = SimpleNamespace(kind="command", output_bytes_max=1, memory_bytes=1, scratch_bytes_max=0)
     monkeypatch.setattr(watch.shutil, "disk_usage", lambda path: SimpleNamespace(free=3 << 20))
     files = watch.FileWatch(cast(RunShard, shard), folder, tmp_path / "stdout")
     files.finish()
