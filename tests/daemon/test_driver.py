@@ -290,7 +290,7 @@ async def wire(
 
 @pytest.mark.parametrize("following", [SendFrame(LINK, b"reply"), CloseLink(LINK, "leaving")])
 async def test_an_acknowledgement_waits_for_the_next_use_of_its_link(
-    wire: Wire, following: Effect
+    wire: Wire, following: Effect, mock_clock: trio.testing.MockClock
 ) -> None:
     elsewhere = SendFrame(LinkId(2), b"forwarded")
     await wire.receive(ACK, elsewhere)
@@ -310,7 +310,9 @@ async def test_later_packets_do_not_prolong_the_delay_of_an_acknowledgement(
     assert wire.done == [ACK, ACK]
 
 
-async def test_only_a_few_acknowledgements_wait_on_a_link(wire: Wire) -> None:
+async def test_only_a_few_acknowledgements_wait_on_a_link(
+    wire: Wire, mock_clock: trio.testing.MockClock
+) -> None:
     for _ in range(DELAYED_ACKS_MAX):
         await wire.receive(ACK)
     assert wire.done == []
