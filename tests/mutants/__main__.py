@@ -10,7 +10,7 @@ import argparse
 import multiprocessing
 import sys
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 
 from rich.console import Console
@@ -25,11 +25,16 @@ def main() -> int:
     table = Table(box=None, pad_edge=False)
     for column in ("mutant", "caught at seed", "seeds tried", "by", "what it does", "where"):
         table.add_column(column)
-    survivors = 0
+    catches: dict[str, Catch] = {}
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
-        hunts = {name: pool.submit(_searcher(options), name) for name in names}
-        for name, future in hunts.items():
-            catch = future.result()
+        hunts = {pool.submit(_searcher(options), name): name for name in names}
+        for future in as_completed(hunts):
+            name = hunts[future]
+            try:
+                catch = future.result()
+            except AssertionError as error:
+                sys.stderr.write(f"{name}: {error}\n")
+                catch = Catch(name, None, "", 0)
             if catch.by and not options.stored and not options.first:
                 remember(name, catch.by.seed)
             if options.shrink:
@@ -37,14 +42,20 @@ def main() -> int:
             if options.store and catch.by and (violation := store(catch)):
                 sys.stderr.write(f"seed {catch.by.seed} also fails without {name}: {violation}\n")
                 catch = Catch(name, None, "", catch.tried)
-            mutant = MUTANTS[name]
-            survivors += catch.by is None
-            seed = "survived" if catch.by is None else str(catch.by.seed)
-            table.add_row(name, seed, str(catch.tried), catch.invariant, mutant.does, mutant.where)
-            sys.stderr.write(f"{name}: {seed} {catch.invariant}\n")
+            catches[name] = catch
+            sys.stderr.write(f"{name}: {_outcome(catch)} {catch.invariant}\n")
+    for name in names:
+        catch, mutant = catches[name], MUTANTS[name]
+        tried = str(catch.tried)
+        table.add_row(name, _outcome(catch), tried, catch.invariant, mutant.does, mutant.where)
+    survivors = sum(catch.by is None for catch in catches.values())
     Console(width=220 if not sys.stdout.isatty() else None).print(table)
     Console().print(f"{len(names) - survivors} of {len(names)} mutants caught")
     return 1 if survivors else 0
+
+
+def _outcome(catch: Catch) -> str:
+    return "survived" if catch.by is None else str(catch.by.seed)
 
 
 def _searcher(options: argparse.Namespace) -> Callable[[str], Catch]:
