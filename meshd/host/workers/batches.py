@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
-from itertools import islice
+from itertools import chain, islice
 from typing import TypeAlias
 
 import trio
@@ -25,12 +25,16 @@ from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.run_blobs import RunBlobs, program_of
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
+from protocols.types import Cid
 
 QueuedBehind: TypeAlias = Callable[[str], Iterable[RunShard]]
 """A function that returns the shards of a run's job that wait only for a slot, in order."""
 
 BATCH_RUNS_MAX = 16
 """Maximum number of shards in one message to a worker."""
+
+BATCH_BYTES_MAX = BATCH_RUNS_MAX * PUSHED_BYTES_MAX
+"""Maximum total size of a batch's inputs, which are verified on the event loop."""
 
 EARLY_RUNS_MAX = 1_024
 """Number of shards that are remembered from their batch until their start. The oldest go first."""
@@ -67,15 +71,14 @@ class RunBatches:
         """Run a shard with those behind it. Return its result, or None if it must run alone."""
         if self._tiny_program not in worker.programs or not self._may_join(first):
             return None
-        behind = islice(self._queued_behind(first.run), 4 * BATCH_RUNS_MAX)
-        shards = (first, *islice(filter(self._may_join, behind), BATCH_RUNS_MAX - 1))
-        if len(shards) == 1:
+        shards, cids = self._choose(first)
+        if len(shards) <= 1:
             return None
         self._early.update(dict.fromkeys(shard.run for shard in shards))
         output = self._blobs.fresh_path()
         try:
             with trio.fail_after(BATCH_TIMEOUT_S):
-                results = await self._exchange(worker, shards, str(output))
+                results = await self._exchange(worker, shards, cids, str(output))
         except (MeshError, OSError, trio.TooSlowError):
             await worker.kill()
             await worker.start()
@@ -90,25 +93,43 @@ class RunBatches:
             self._early.popitem(last=False)
         return self.take_result(first)
 
+    def _choose(self, first: RunShard) -> tuple[tuple[RunShard, ...], list[Cid]]:
+        """Return the shards of a batch that begins with `first`, and the blobs that they read.
+
+        A shard whose inputs are missing or too large is left out. If that is `first`, all are.
+        """
+        blobs = self._blobs
+        behind = islice(self._queued_behind(first.run), 4 * BATCH_RUNS_MAX)
+        shards: list[RunShard] = []
+        cids: list[Cid] = []
+        room = BATCH_BYTES_MAX
+        for shard in chain([first], filter(self._may_join, behind)):
+            added = [cid for cid in RunBlobs(blobs, shard).direct if cid not in cids]
+            size = sum(blobs.size(cid) or 0 for cid in added)
+            if size <= room and all(map(blobs.has, added)):
+                shards.append(shard)
+                cids += added
+                room -= size
+            if not shards or len(shards) == BATCH_RUNS_MAX:
+                break
+        return tuple(shards), cids
+
     def _may_join(self, shard: RunShard) -> bool:
         if shard.run in self._early or program_of(shard) != self._tiny_program:
             return False
         return shard.speed >= 1 and not (shard.options.publish or shard.options.live_output)
 
     async def _exchange(
-        self, worker: WorkerProcess, shards: tuple[RunShard, ...], output: str
+        self, worker: WorkerProcess, shards: tuple[RunShard, ...], cids: list[Cid], output: str
     ) -> list[ShardFinished]:
-        """Send a batch whose inputs are small, and return the results of its first shards."""
+        """Send a batch unless an input is damaged, and return the results of its first shards."""
         blobs = self._blobs
-        cids = list(dict.fromkeys(cid for each in shards for cid in RunBlobs(blobs, each).direct))
-        size = sum(blobs.size(cid) or 0 for cid in cids)
-        if size > BATCH_RUNS_MAX * PUSHED_BYTES_MAX or not all(map(blobs.has, cids)):
-            return []
         results: list[ShardFinished] = []
         with blobs.using(*cids) as paths:
             if not blobs.are_on_disk(cids):
                 await trio.to_thread.run_sync(blobs.flush)
-            blobs.check(cids)
+            if not all(map(blobs.verify, cids)):
+                return []
             files = dict(zip(cids, map(str, paths), strict=True))
             await worker.send(Assignment(shards[0], files, output, inline=True, batch=shards))
             while (finished := await worker.receive()).code != BATCH_END:

@@ -400,12 +400,13 @@ class _Run:
             if not self.blobs.are_on_disk(names):
                 await trio.to_thread.run_sync(self.blobs.flush)
             self.output = self.blobs.fresh_path()
-            is_plain = self.inject_upset is None and not self.shard.options.live_output
-            if is_plain and (early := await self.batches.run(worker, self.shard)):
+            is_inline = self.inject_upset is None and not self.shard.options.live_output
+            may_batch = is_inline and not self.stopped
+            if may_batch and (early := await self.batches.run(worker, self.shard)):
                 return self.ended(*_STOPPED) if self.stopped else early
             with self.blobs.using(*names) as paths:
                 files = dict(zip(names, map(str, paths), strict=True))
-                task = Assignment(self.shard, files, str(self.output), self.accelerators, is_plain)
+                task = Assignment(self.shard, files, str(self.output), self.accelerators, is_inline)
                 finished = await self._assign(worker, task)
             if finished.code == "ok" and self.shard.kind != "onnx":
                 finished = await self._take_archive(worker.run_folder.out_archive, finished)

@@ -82,3 +82,66 @@ async def test_a_batch_changes_no_outcome(harness, tmp_path, monkeypatch):
     monkeypatch.setattr(batches, "BATCH_TIMEOUT_S", 0.6)
     assert await outcomes(harness.pool, tmp_path / "batched", inputs, is_batched=True) == alone
     assert max(sizes) > 1
+
+
+async def after_one_run(pool, folder, inputs, monkeypatch):
+    """Return a harness with the module loaded, its queued shards, and a live list of batches."""
+    queue = []
+    harness = WorkerHarness(pool, folder, queued_behind=lambda run: queue)
+    model = harness.blobs.put(OBEDIENT)
+    first = RunShard("first", "wasm", model, (), (), 20 * SECOND, 256 * MB, MB, 0)
+    harness.workers.run(first)
+    assert (await harness.answer(first.run)).code == "ok"
+    for number, data in enumerate(inputs):
+        queue.append(replace(first, run=str(number), inputs=(harness.blobs.put(data),)))
+    sent = []
+    send = WorkerProcess.send
+
+    async def recorded_send(self, assignment):
+        if assignment.batch:
+            sent.append([shard.run for shard in assignment.batch])
+        await send(self, assignment)
+
+    monkeypatch.setattr(WorkerProcess, "send", recorded_send)
+    return harness, queue, sent
+
+
+async def run_as_tiny(harness, shard):
+    harness.workers.batches.on_single_run(shard, 0, is_plain=True)
+    harness.workers.run(shard)
+    return await harness.answer(shard.run)
+
+
+async def test_a_large_input_keeps_only_its_own_shard_from_a_batch(harness, tmp_path, monkeypatch):
+    large = b"." * 300_000
+    inputs = [large, b".1", large, b".3"]
+    harness, queue, sent = await after_one_run(harness.pool, tmp_path / "b", inputs, monkeypatch)
+    assert (await run_as_tiny(harness, queue.pop(0))).code == "ok"
+    assert (await run_as_tiny(harness, queue.pop(0))).data == b"1"
+    assert sent == [["1", "3"]]
+
+
+async def test_a_damaged_input_in_a_batch_restarts_no_worker(harness, tmp_path, monkeypatch):
+    inputs = [b".0", b".1"]
+    harness, queue, _ = await after_one_run(harness.pool, tmp_path / "b", inputs, monkeypatch)
+    with harness.blobs.using(*queue[1].inputs) as (path,):
+        path.chmod(0o600)
+        path.write_bytes(b".x")
+    starts = [worker.starts for worker in harness.pool._workers]
+    assert (await run_as_tiny(harness, queue.pop(0))).data == b"0"
+    assert (await run_as_tiny(harness, queue.pop(0))).code == "blob-damaged"
+    assert [worker.starts for worker in harness.pool._workers] == starts
+
+
+async def test_a_shard_that_was_stopped_starts_no_batch(harness, tmp_path, monkeypatch):
+    inputs = [b".0", b".1"]
+    harness, queue, sent = await after_one_run(harness.pool, tmp_path / "b", inputs, monkeypatch)
+    start = WorkerProcess.start
+
+    async def start_and_stop(self):
+        await start(self)
+        harness.workers.stop("0")
+
+    monkeypatch.setattr(WorkerProcess, "start", start_and_stop)
+    assert (await run_as_tiny(harness, queue.pop(0))).code == "stopped"
+    assert sent == []
