@@ -47,10 +47,12 @@ def tiny(shard: int, *, blobs: bool = False) -> Offer:
     return replace(offer(shard, blobs=blobs), expected_ns=MILLISECOND, sink=LEADER)
 
 
-def busy_runner(*, is_v5: bool = True, blobs: bool = False) -> ShardRunner:
+def busy_runner(*, takes_run_reports: bool = True, blobs: bool = False) -> ShardRunner:
     """Return a runner that stores the model, and holds the shards 0 and 1 for its one slot."""
     policy = WorkPolicy(1, ("onnx", "command"))
-    runner = ShardRunner(ME, policy, open_trust(ME), is_v5=lambda _: is_v5, stored={MODEL})
+    runner = ShardRunner(
+        ME, policy, open_trust(ME), takes_run_reports=lambda _: takes_run_reports, stored={MODEL}
+    )
     assert messages(runner.on_offer(LEADER, tiny(0, blobs=blobs), T0)) == [
         (LEADER, Accept(J, 0, 1))
     ]
@@ -86,7 +88,7 @@ def test_acceptances_precede_reports() -> None:
 def test_long_shards_and_those_of_old_coordinators_are_accepted_singly() -> None:
     accept = [(LEADER, Accept(J, 2, 1))]
     assert messages(busy_runner().on_offer(LEADER, replace(offer(2), sink=LEADER), T0)) == accept
-    assert messages(busy_runner(is_v5=False).on_offer(LEADER, tiny(2), T0)) == accept
+    assert messages(busy_runner(takes_run_reports=False).on_offer(LEADER, tiny(2), T0)) == accept
 
 
 def test_a_batch_asks_again_only_for_blobs_that_are_not_stored() -> None:

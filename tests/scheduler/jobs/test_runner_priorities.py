@@ -60,7 +60,7 @@ OLD = NodeId("old")
 
 def runner_with(slots: int = 1, memory_mb: int = 0, *, is_configured: bool = False) -> ShardRunner:
     policy = WorkPolicy(slots, ("onnx", "command"), True, None, memory_mb, is_configured)
-    return ShardRunner(ME, policy, open_trust(ME), is_v5=lambda node: node != OLD)
+    return ShardRunner(ME, policy, open_trust(ME), takes_run_reports=lambda node: node != OLD)
 
 
 def shard(number: int, priority: int = 5, seconds: int = 2, **limits: int) -> Offer:

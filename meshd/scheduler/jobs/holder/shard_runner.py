@@ -110,7 +110,8 @@ class ShardRunner:
     Args:
         features: Returns the features that this node advertises, which name its platforms.
         forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
-        is_v5: Returns whether a coordinator understands the messages that release 0.5.0 added.
+        takes_run_reports: Returns whether a coordinator has `abilities.RUN_REPORTS`. Such a node
+            also takes a `Renew` in place of an `Accept`.
         stored: A live view of the blobs that are completely stored.
     """
 
@@ -129,11 +130,11 @@ class ShardRunner:
         gaps: Gaps | None = None,
         rates: RouteRates | None = None,
         forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
-        is_v5: Callable[[NodeId], bool] = lambda node: False,
+        takes_run_reports: Callable[[NodeId], bool] = lambda node: False,
         holds: Holds | None = None,
         stored: Container[Cid] = (),
     ) -> None:
-        self._is_v5 = is_v5
+        self._takes_run_reports = takes_run_reports
         self._forecast_end = forecast_end
         self._features = features
         self._outages = outages or Outages(me)
@@ -268,7 +269,8 @@ class ShardRunner:
         if displaced is not None or not shard.missing:
             effects += self._start(now)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
-        if is_in_batch and offer.sink and offer.waits_ns is None and self._is_v5(scheduler):
+        may_delay = is_in_batch and offer.sink and offer.waits_ns is None
+        if may_delay and self._takes_run_reports(scheduler):
             return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
         return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
 
@@ -280,7 +282,7 @@ class ShardRunner:
         """Record an accepted shard, and queue its task."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        if offer.state is not None and self._is_v5(scheduler):
+        if offer.state is not None and self._takes_run_reports(scheduler):
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
         task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
@@ -491,7 +493,7 @@ class ShardRunner:
         if shard is None:
             return []
         inputs = shard.inputs_digest if shard.offer.inputs else None
-        wants_ack = self._is_v5(shard.scheduler) or None
+        wants_ack = self._takes_run_reports(shard.scheduler) or None
         latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
         shard.saved = (*shard.saved, latest)[-SAVED_MAX:]
         self._blobs.update(shard)
@@ -703,7 +705,7 @@ class ShardRunner:
 
     def _watch_run(self, shard: HeldShard, now: Instant) -> None:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
-        if self._is_v5(shard.scheduler) and not is_piped(shard.offer):
+        if self._takes_run_reports(shard.scheduler) and not is_piped(shard.offer):
             slots = self.policy.slots
             speed = shard.speed * slots / (slots + self._replica_slots)
             self._overdue.watch(shard, round(expected_run_ns(shard.offer) / speed), now)
