@@ -15,14 +15,10 @@ import trio
 
 from meshd.base.watchdog import Watchdog
 from meshd.daemon.api.schema.jobs import ServiceDetail, StartServiceRequest
-from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.services import ServicesApi
-from meshd.demo.constellation import EPOCH, Tell, start_daemons
-from meshd.demo.fleet import HeldClock, open_working_fleet
-from meshd.host.adapters.clock import parse_instant
+from meshd.demo.constellation import EPOCH, Tell, held_environment, start_daemons
+from meshd.demo.fleet import open_working_fleet
 from meshd.host.config import Config
-from meshd.host.workers.pool import WorkerPool
-from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.sky import find_city
@@ -88,8 +84,7 @@ async def region_demo(place: str, tell: Tell) -> RegionFacts:
     config = Config(
         constellation="iridium", stations=(city,), epoch=EPOCH, speed=SPEED, allow_command=True
     )
-    clock = HeldClock(parse_instant(EPOCH), SPEED)
-    shared = DaemonEnvironment(clock, WorkerPool(sandbox=Sandbox("basic")))
+    shared = held_environment(config)
     async with open_working_fleet(shared) as fleet:
         await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
