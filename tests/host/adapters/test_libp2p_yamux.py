@@ -107,14 +107,21 @@ async def test_a_bad_frame_ends_the_session_and_is_no_clean_end(frame: bytes) ->
         assert session.is_closed
 
 
-async def test_random_frames_raise_nothing() -> None:
+async def test_random_frames_end_the_session_or_leave_it_answering_pings() -> None:
     rng = Random(1)
+    ping = HEADER.pack(0, FrameType.PING, Flag.SYN, 0, 7)
+    pong = HEADER.pack(0, FrameType.PING, Flag.ACK, 0, 7)
+    outcomes = set()
     for _ in range(30):
-        async with session_and_peer() as (_, peer, _):
+        async with session_and_peer() as (session, peer, replies):
             for _ in range(20):
                 fields = (rng.randrange(3), rng.randrange(16), rng.randrange(1, 30, 2))
                 peer.send(HEADER.pack(0, *fields, rng.choice((0, 0, 12, 24, 24, 2**32 - 1))))
+            peer.send(ping * 3)  # The body of the last data frame may take up two of them.
             await settle()
+            assert (pong in replies) != session.is_closed
+            outcomes.add(session.is_closed)
+    assert outcomes == {False, True}
 
 
 async def test_streams_are_bounded_even_if_the_peer_resets_them() -> None:
