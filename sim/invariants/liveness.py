@@ -141,7 +141,10 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 # The contact ends before a packet from a distant node could use it.
                 ending = contact is not None and contact.finish < simulator.now + SLACK_NS
                 # The report that a pass was missing may not have been withdrawn everywhere yet.
-                is_young = contact is not None and contact.begin > simulator.now - SLACK_NS
+                # A late pass begins when its link opens.
+                is_young = contact is not None and (
+                    contact.begin > simulator.now - SLACK_NS or neighbour.opened_at > now - SLACK_NS
+                )
                 ending = ending or (is_young and _is_pass(host, other, now))
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
     _check_links_are_up(simulator, by_id, graph)
