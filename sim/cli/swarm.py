@@ -23,6 +23,7 @@ from protocols.errors import InputError, MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
+from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
@@ -74,6 +75,14 @@ Unattended = Annotated[
         "disks, flipped bits, wrong dates, retentions and renewals.",
     ),
 ]
+Chains = Annotated[
+    bool,
+    typer.Option(
+        "--chains",
+        help=f"Add {CHAIN_SEEDS.start:,} to each seed. In those seeds, faults strike while jobs "
+        "publish their outputs.",
+    ),
+]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -101,6 +110,7 @@ def swarm(
     versions: OnlyVersions = False,
     cluster: Cluster = False,
     unattended: Unattended = False,
+    chains: Chains = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
@@ -113,10 +123,12 @@ def swarm(
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
     is_filtered = passes or truth or overload or versions
-    if unattended and (is_filtered or cluster):
-        raise InputError("bad-options", "--unattended has seeds of its own: give no other kind")
+    if unattended + chains + (is_filtered or cluster) > 1:
+        option = "--unattended" if unattended else "--chains"
+        raise InputError("bad-options", f"{option} has seeds of its own: give no other kind")
     first += CLUSTER_FIRST_SEED * cluster + UNATTENDED_FIRST_SEED * unattended
-    goals = UNATTENDED_SOMETIMES if first >= UNATTENDED_FIRST_SEED else SOMETIMES
+    first += CHAIN_SEEDS.start * chains
+    goals = _goals_of(first)
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
     )
@@ -131,7 +143,7 @@ def swarm(
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
-    is_mixed = first < UNATTENDED_FIRST_SEED <= chosen[-1]
+    is_mixed = goals != _goals_of(chosen[-1])
     is_complete = seeds >= SEEDS_TO_REACH_ALL and not is_filtered and not is_mixed
     missing = never_reached(campaign.reached, goals) if is_complete else ()
     if json:
@@ -140,6 +152,13 @@ def swarm(
         _show(campaign, wall_s, missing, goals)
     if campaign.failed or missing:
         raise typer.Exit(EXIT_UNMET)
+
+
+def _goals_of(seed: int) -> tuple[str, ...]:
+    """Return the states that a long campaign of this kind of seed must reach."""
+    if seed in CHAIN_SEEDS:
+        return ()
+    return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
 
 
 def _check_below_unattended(last_seed: int) -> None:

@@ -27,6 +27,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
+from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
@@ -105,6 +106,9 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 
 
 def _generate_without_removal(seed: int) -> GeneratedScenario:
+    if seed in CHAIN_SEEDS:
+        chain = ChainScenario(random_stream(seed, "chains"))
+        return GeneratedScenario(seed, chain.draw(f"swarm-{seed}"), "chain", chain.faults)
     if seed >= UNATTENDED_FIRST_SEED:
         return _generate_unattended_scenario(seed)
     rng = random_stream(seed, "passes")

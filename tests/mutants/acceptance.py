@@ -11,6 +11,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
+from tests.mutants.seed_kinds import CHANGED_INPUTS
 
 
 @mutant("a job on a single disk is accepted without a warning", Durability, "is_safe")
@@ -39,7 +40,12 @@ def id_is_identity(original):
     return lambda self, job, now: job
 
 
-@mutant("a shard resumes from a checkpoint of other inputs", Checkpoints, "before_offer")
+@mutant(
+    "a shard resumes from a checkpoint of other inputs",
+    Checkpoints,
+    "before_offer",
+    among=CHANGED_INPUTS,
+)
 def checkpoint_of_other_inputs(original):
     return lambda self, job, shard: []
 

@@ -9,6 +9,7 @@ import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
@@ -28,10 +29,12 @@ class SeedKind:
     versions: bool = False
     action: type | None = None
     """The kind of action that the scenario's timeline must have."""
+    job: str = ""
+    """The name of a job that the scenario must have, which stands for an aimed sequence."""
 
     def seeds(self, offset: int, count: int) -> Iterator[int]:
         """Yield `count` seeds of this kind, from `offset` after its first seed on."""
-        return itertools.islice(filter(self._has_action, self._flagged(offset)), count)
+        return itertools.islice(filter(self._is_suitable, self._flagged(offset)), count)
 
     def _flagged(self, offset: int) -> Iterator[int]:
         seed = self.first + offset
@@ -47,13 +50,17 @@ class SeedKind:
             yield seed
             seed += 1
 
-    def _has_action(self, seed: int) -> bool:
+    def _is_suitable(self, seed: int) -> bool:
+        if self.job:
+            return any(job.name == self.job for job in generate_scenario(seed).scenario.jobs)
         if self.action is None:
             return True
         return self.action in map(type, generate_scenario(seed).scenario.timeline)
 
 
 ANY_SEEDS = SeedKind()
+CHAINS = SeedKind(first=CHAIN_SEEDS.start)
+CHANGED_INPUTS = SeedKind(job="sample")
 CLUSTERS = SeedKind(first=CLUSTER_FIRST_SEED)
 EXECUTORS = SeedKind(action=MapCalls)
 FLEETS = SeedKind(passes=True)

@@ -13,7 +13,7 @@ from meshd.scheduler.placement.slots import SlotSchedule
 from protocols.files import OutputsSettled
 from protocols.job import Decline
 from tests.mutants.registry import mutant
-from tests.mutants.seed_kinds import CLUSTERS
+from tests.mutants.seed_kinds import CHAINS, CLUSTERS
 
 
 @mutant("a wide shard takes only one slot", SlotSchedule, "occupied_by", among=CLUSTERS)
@@ -52,7 +52,7 @@ def making_way_costs_a_retry(original):
     "the files of a run that was not delivered stay published",
     Publications,
     "_answer",
-    among=CLUSTERS,
+    among=CHAINS,
 )
 def outputs_never_withdrawn(original):
     return lambda self, question: OutputsSettled(question.outputs, question.page, True)
@@ -62,7 +62,7 @@ def outputs_never_withdrawn(original):
     "the latest run's files are kept, although the sink has an earlier run's listing",
     ShardRow,
     "delivered",
-    among=CLUSTERS,
+    among=CHAINS,
 )
 def listing_of_another_run(original):
     return lambda self, stored: original(self, replace(stored, maker=None))
@@ -72,7 +72,7 @@ def listing_of_another_run(original):
     "a deposed coordinator settles a publication from its uncommitted rows",
     Publications,
     "_committed_view",
-    among=CLUSTERS,
+    among=CHAINS,
 )
 def uncommitted_rows_answer(original):
     return lambda self, job: self._scheduler.find(job)
