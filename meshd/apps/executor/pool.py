@@ -46,7 +46,7 @@ REVIEW_NS = 100 * MILLISECOND
 """Interval at which the workers' jobs are checked."""
 
 IDLE_REVIEW_NS = SECOND
-"""Interval at which an executor without running workers looks for a node, if none qualifies."""
+"""Interval at which an executor looks for a slot, once it has found none for `WAITING_NS`."""
 
 SEARCH_NS_PER_NODE = MILLISECOND // 5
 """Time, for each known node, between two searches for free slots, which keeps their cost low."""
@@ -193,6 +193,8 @@ class ExecutorPool:
         self._crowded_since: Instant | None = None
         self._review_at = now.real
         self._search_at = now.real
+        self._changed_at = now.real
+        """The last time at which a search found a slot, a worker ended, or the demand changed."""
         self._unheard_moves = 0
         self._qualified_at = now.real
         """The last time at which the executor had or needed no worker, or a node qualified."""
@@ -240,9 +242,16 @@ class ExecutorPool:
 
     def on_demand(self, demand: ExecutorDemand, now: PoolTime) -> None:
         """Record whether the client has calls, and which workers it can spare."""
-        self._demand = demand
         self._has_yielded &= demand.calls != "waiting"
-        self._review_at = now.real
+        if demand != self._demand:
+            self._demand = demand
+            self._note_change(now)
+
+    def _note_change(self, now: PoolTime) -> None:
+        """Review the workers at once, and end any long pause between searches."""
+        if now.real > self._changed_at + WAITING_NS:
+            self._search_at = now.real
+        self._changed_at = self._review_at = now.real
 
     def on_stream(self, node: NodeId, run: str, now: PoolTime) -> ExecutorReport | None:
         """Accept the stream of a worker and report its start, or return None if none is due."""
@@ -410,7 +419,8 @@ class ExecutorPool:
         self, worker: PlacedWorker, now: PoolTime, code: str, message: str, crashed: bool = False
     ) -> None:
         if worker.ended_at is None:
-            worker.ended_at = self._review_at = now.real
+            worker.ended_at = now.real
+            self._note_change(now)
             ended = self._report_on("ended", worker, code=code, message=message, crashed=crashed)
             self._effects.append(ended)
 
@@ -435,10 +445,14 @@ class ExecutorPool:
         nodes = self._assess(now)
         self._search_at = now.real + len(nodes) * SEARCH_NS_PER_NODE
         able = self._usable(nodes, now)
-        if not able and len(starting) == len(live) and now.real > self._qualified_at + WAITING_NS:
-            self._review_at = self._search_at = max(self._search_at, now.real + IDLE_REVIEW_NS)
         holders = [self._holder_of(worker) for worker in live]
         slots = self._free_slots(able, holders)
+        if slots:
+            self._changed_at = now.real
+        elif now.real > self._changed_at + WAITING_NS:
+            self._search_at = max(self._search_at, now.real + IDLE_REVIEW_NS)
+            if len(starting) == len(live):  # No running worker needs watching meanwhile.
+                self._review_at = self._search_at
         is_starved = self._demand.calls == "waiting" and not slots and len(live) < self._size
         self.wanted = frozenset(each.node for each in able if is_starved)
         if all(each.node in self._avoided for each in slots) and len(live) < self._size:
