@@ -10,6 +10,7 @@ from itertools import combinations
 from random import Random
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from sim.faults.registry import format_seconds
 from sim.scenario.actions import Action, Kill, Outage, Pause, Submit
@@ -41,8 +42,11 @@ class ChainScenario:
         """Return the scenario under the given name."""
         rng = self._rng
         job = self._publishing_job()
-        sequence = rng.choice((self._isolated_coordinator, self._absent_sink_and_maker))
-        timeline = sequence(job)
+        if rng.random() < 0.2:
+            job = replace(job, shards=2, gather=True, checkpoint_s=1.0, on=self._names[1])
+            timeline = self._crash_in_last_stage(job)
+        else:
+            timeline = rng.choice((self._isolated_coordinator, self._absent_sink_and_maker))(job)
         end = f"{FAULTS_END_S + RECOVERY_S}s"
         return Scenario(
             name=name,
@@ -97,6 +101,11 @@ class ChainScenario:
             self._fault("crash", Kill, job.sink, made_s - 2, made_s + rng.uniform(6, 12)),
             self._fault("crash", Kill, maker, crash_s, crash_s + rng.uniform(20, 90)),
         ]
+
+    def _crash_in_last_stage(self, job: Submit) -> list[Action]:
+        """Crash the only worker while it gathers the outputs that it alone holds."""
+        crash_s = SUBMIT_S + job.estimate_s * (job.shards + self._rng.uniform(0.3, 0.9))
+        return [self._fault("crash", Kill, self._names[1], crash_s, crash_s + 5)]
 
     def _fault(
         self, name: str, kind: type[Kill | Outage | Pause], node: str, begin_s: float, end_s: float

@@ -11,7 +11,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
-from tests.mutants.seed_kinds import CHANGED_INPUTS
+from tests.mutants.seed_kinds import CHAINS
 
 
 @mutant("a job on a single disk is accepted without a warning", Durability, "is_safe")
@@ -44,7 +44,7 @@ def id_is_identity(original):
     "a shard resumes from a checkpoint of other inputs",
     Checkpoints,
     "before_offer",
-    among=CHANGED_INPUTS,
+    among=CHAINS,
 )
 def checkpoint_of_other_inputs(original):
     return lambda self, job, shard: []

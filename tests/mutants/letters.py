@@ -9,6 +9,7 @@ from meshd.network.letters.letters import Letters
 from meshd.network.letters.mailbox import Mailbox
 from meshd.network.letters.outbox import LetterOutbox
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import LOSSY_STREAMS
 
 
 @mutant("a letter is acknowledged before it is on disk", Letters, "handle")
@@ -30,7 +31,12 @@ def read_letters_forgotten(original):
     return lambda self, name, until: None
 
 
-@mutant("a letter does not name the one before it in its stream", LetterOutbox, "_with_order")
+@mutant(
+    "a letter does not name the one before it in its stream",
+    LetterOutbox,
+    "_with_order",
+    among=LOSSY_STREAMS,
+)
 def no_order(original):
     return lambda self, posted: posted.letter
 

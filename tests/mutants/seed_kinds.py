@@ -6,7 +6,7 @@ A bug in a rare feature would otherwise use up its search on seeds that cannot s
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from sim.fuzz.chains import CHAIN_SEEDS
@@ -15,7 +15,8 @@ from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
-from sim.scenario.actions import Cut, MapCalls, Remove, Revoke, Serve, StopModel
+from sim.scenario.actions import Cut, MapCalls, Remove, Revoke, Serve, Slow, StopModel
+from sim.scenario.schema import Scenario
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,8 +30,8 @@ class SeedKind:
     versions: bool = False
     action: type | None = None
     """The kind of action that the scenario's timeline must have."""
-    job: str = ""
-    """The name of a job that the scenario must have, which stands for an aimed sequence."""
+    has: Callable[[Scenario], bool] | None = None
+    """A further condition on the scenario."""
 
     def seeds(self, offset: int, count: int) -> Iterator[int]:
         """Yield `count` seeds of this kind, from `offset` after its first seed on."""
@@ -51,25 +52,36 @@ class SeedKind:
             seed += 1
 
     def _is_suitable(self, seed: int) -> bool:
-        if self.job:
-            return any(job.name == self.job for job in generate_scenario(seed).scenario.jobs)
+        if self.has and not self.has(generate_scenario(seed).scenario):
+            return False
         if self.action is None:
             return True
         return self.action in map(type, generate_scenario(seed).scenario.timeline)
 
 
+def _may_reorder_letters(scenario: Scenario) -> bool:
+    is_lossy = scenario.link.loss > 0 and scenario.link.lost_frames == "dropped"
+    return is_lossy and any(flow.stream for flow in scenario.letters)
+
+
+def _slows_nodes(scenario: Scenario) -> bool:
+    return Slow in map(type, scenario.timeline)
+
+
 ANY_SEEDS = SeedKind()
 CHAINS = SeedKind(first=CHAIN_SEEDS.start)
-CHANGED_INPUTS = SeedKind(job="sample")
 CLUSTERS = SeedKind(first=CLUSTER_FIRST_SEED)
 EXECUTORS = SeedKind(action=MapCalls)
+EXPIRED_CERTIFICATES = SeedKind(has=lambda scenario: "expired word" in scenario.method)
 FLEETS = SeedKind(passes=True)
+LOSSY_STREAMS = SeedKind(has=_may_reorder_letters)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)
 REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)
 SERVICES = SeedKind(action=Serve)
+SLOWED_SERVICES = SeedKind(action=Serve, has=_slows_nodes)
 STOPPED_MODELS = SeedKind(action=StopModel)
 UNATTENDED = SeedKind(first=UNATTENDED_FIRST_SEED)
 VERSIONS = SeedKind(versions=True)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.services import Services
 from tests.mutants.registry import mutant
-from tests.mutants.seed_kinds import SERVICES
+from tests.mutants.seed_kinds import SERVICES, SLOWED_SERVICES
 
 
 @mutant("a turn that is lost is not ended", Services, "_drop", among=SERVICES)
@@ -18,7 +18,9 @@ def lost_turn_goes_on(original):
     return drop
 
 
-@mutant("the turn after a lost one begins without its state", Services, "_fail", among=SERVICES)
+@mutant(
+    "the turn after a lost one begins without its state", Services, "_fail", among=SLOWED_SERVICES
+)
 def state_lost_with_its_turn(original):
     def lost(self, service, code, now):
         effects = original(self, service, code, now)

@@ -8,9 +8,12 @@ from protocols.certificate import Revocations
 from protocols.errors import ProtocolError
 from protocols.record import Orbit, Presence
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import EXPIRED_CERTIFICATES
 
 
-@mutant("a certificate that has expired is valid", trust, "invalid_reason")
+@mutant(
+    "a certificate that has expired is valid", trust, "invalid_reason", among=EXPIRED_CERTIFICATES
+)
 def expiry_not_checked(original):
     return lambda certificate, now, revoked: original(certificate, 0, revoked)
 
