@@ -115,6 +115,12 @@ V5_FEATURES = frozenset(
 V6 = "v6"
 """Feature of a node of release 0.6.0 or later."""
 
+FOLLOWING = "job.outputs_of"
+"""Feature of a node that can guard a job that follows another. Its shards do not need it."""
+
+V6_FEATURES = frozenset({FOLLOWING, "job.reuse"})
+"""The features of the job fields that release 0.6.0 added, for which `V6` stands."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -179,7 +185,7 @@ NODE_FEATURES = (
     SKY_RULES_2,
     WORKERS_2,
     SHARD_BATCHES,
-    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES),
+    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES - V6_FEATURES),
     JOBS_3,
     V4,
     V5,
@@ -195,6 +201,8 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
         listed |= V4_FEATURES
     if V5 in listed:
         listed |= V5_FEATURES
+    if V6 in listed:
+        listed |= V6_FEATURES
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 
