@@ -1,0 +1,67 @@
+"""The provenance of a shard: the name of the original file from which its input descends.
+
+A source name has no node, no job id and no shard number, so it is the same in every run of a
+pipeline. It is derived from `JobRow.input_names`, where a published input is labelled NODE:NAME.
+"""
+
+from __future__ import annotations
+
+import re
+
+from meshd.scheduler.jobs.states import JobRow
+from protocols.jobspec import JobSpec
+
+_OUTPUT = re.compile(
+    r".+?/(?:[0-9a-f]{16}|[^/@]+@[0-9a-f]+)/shard-[0-9]{4,}(?:\.out|\.npz|/(?P<path>.+))", re.DOTALL
+)
+"""Pattern of the name under which a job publishes an output, with its path below `out/`."""
+
+
+def source_name(row: JobRow, shard: int) -> str:
+    """Return the name of the file from which a shard descends, or "" for none or several.
+
+    A shard without an input of its own inherits the source of the shards whose outputs it takes.
+    """
+    labels = row.input_names
+    if not labels:
+        return ""
+    cached: tuple[tuple[str, ...], list[str]] | None = row.spec.cache.get("sources")
+    if cached is None or cached[0] is not labels:
+        cached = row.spec.cache["sources"] = (labels, _sources(row.spec, labels))
+    return cached[1][shard]
+
+
+def output_source_name(source: str, path_in_shard: str) -> str:
+    """Return the source name of an output, such as "raw/a.tif" or "raw/a.tif/tiles/3.png".
+
+    Args:
+        source: The source name of the shard that made the output.
+        path_in_shard: The output's path below `out/`, or "" for the shard's standard output.
+    """
+    return "/".join(part for part in (source, path_in_shard) if part)
+
+
+def held_label(node_name: str, name: str) -> str:
+    """Return the entry of `JobRow.input_names` for an input that a node holds."""
+    return f"{node_name.replace(':', '-')}:{name}"
+
+
+def _sources(spec: JobSpec, labels: tuple[str, ...]) -> list[str]:
+    """Return the source name of each shard of a job."""
+    # Two names are enough to know that a shard has several sources.
+    found: dict[int, list[str]] = {}
+    for index, shard in enumerate(spec.shards):
+        label = labels[index] if index < len(labels) else ""
+        if label:
+            found[index] = [_held_source(label) if shard.held_by else label]
+        else:
+            inherited = {name for taken in shard.takes for name in found.get(taken, ())}
+            found[index] = sorted(inherited)[:2]
+    return [names[0] if len(names) == 1 else "" for names in found.values()]
+
+
+def _held_source(label: str) -> str:
+    """Return the source name in the label of a published input."""
+    name = label.split(":", 1)[-1]
+    output = _OUTPUT.fullmatch(name)
+    return output["path"] or "" if output else name
