@@ -13,21 +13,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 from urllib.parse import urlencode
 
-from msgspec.structs import replace
-
-from meshd.base.intake.documents import ParsedDocument
-from meshd.base.python_version import python_version
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
-from meshd.client.generated_job import check_generated_job
+from meshd.client.job_building import build_job
 from meshd.client.out_files import save_out_files, unreported_error
-from meshd.client.published import held_file_finder, list_files, publish_file, remove_files
+from meshd.client.published import list_files, publish_file, remove_files
 from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
-from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.read import check_job, read_job
 from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
@@ -149,7 +144,7 @@ class Mesh:
                 "store-full" if it has no room for the files. A strict submission raises "withdrawn"
                 after its timeout, or "outcome-unknown" if the withdrawal cannot be confirmed.
         """
-        built = _built(self._client, job, folder, split)
+        built = build_job(self._client, job, folder, split)
         accepted = submit_job(
             self._client, built, id, strict_s=strict_timeout_s if strict else None
         )
@@ -196,7 +191,7 @@ class Mesh:
                 return self.values(id)
             self.wait(id)
             return self.result(id)
-        return self._run_built(_built(self._client, job, folder, split), id)
+        return self._run_built(build_job(self._client, job, folder, split), id)
 
     def _run_built(self, built: BuiltJob, id: str | None) -> list[Any]:
         """Run a job in a single request if the daemon can, and return its outputs."""
@@ -487,7 +482,7 @@ class Mesh:
         if job.kind == "onnx":
             built = build_standing(job.to_document(), name, _log.warning)
         else:
-            built = _built(self._client, job, None, 1)
+            built = build_job(self._client, job, None, 1)
         options = {"remove_files": remove_files, "replace": replace}
         return start_standing(self._client, name, built, pattern, nodes, existing, **options)
 
@@ -728,43 +723,6 @@ class Mesh:
             NotFound: "unknown-letter" if the letter has already been acknowledged.
         """
         self._client.post(f"/v1/mail/{letter.number}/taken")
-
-
-def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJob:
-    """Build a job that has a function or requirements, and so needs this version of Python."""
-    from meshd.client.function_job import build_function_job
-    from meshd.client.requirements import add_requirements
-
-    if split != 1:
-        raise InputError("usage", "only a model can be split into stages; give this job shards")
-    if job.requirements and any(work.image for work in job.works.values()):
-        raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
-    if job.function is not None or job.items is not None:
-        built = build_function_job(job, folder)
-    elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
-        keys = replace(job, requirements=()).to_document()
-        parsed = check_generated_job(keys, folder, "the job", "job")
-        built = build(parsed, find=held_file_finder(client, _log.warning))
-    else:
-        message = "'requirements' needs a 'function', or a command that starts with \"python\""
-        raise InputError("bad-job-file", message)
-    built.spec["python"] = python_version()
-    add_requirements(client, built, job.requirements or ())
-    return built
-
-
-def _built(client: Client, job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
-    """Validate a job or job file, log its warnings, and build its specification and blobs."""
-    if isinstance(job, Job):
-        if job.function is not None or job.items is not None or job.requirements:
-            return _built_python(client, job, Path(folder or Path.cwd()), split)
-        document = ParsedDocument(replace(job, requirements=()).to_document())
-        written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
-    else:
-        written = read_job(Path(job))
-    for warning in written.warnings:
-        _log.warning(warning)
-    return build(written, split, held_file_finder(client, _log.warning))
 
 
 def _letter(row: dict[str, Any]) -> Letter:

@@ -331,6 +331,8 @@ def codes_in_use() -> set[str]:
         "host/adapters/libp2p/client_requests.py",
         "daemon/api/auth.py",
         "daemon/handlers/clients.py",
+        "daemon/handlers/job_results.py",
+        "daemon/handlers/job_retry.py",
         "daemon/handlers/jobs.py",
         "daemon/node_names.py",
     )

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
-from meshd.client.mesh import _built
+from meshd.client.job_building import build_job
 from meshd.client.upload import submit_job
 from meshd.examples import DIGITS
 from protocols.errors import MeshError, NotFound
@@ -215,7 +215,9 @@ class Clients:
         client = self.client(host)
         self._jobs.append(name)
         with self._request(host, start) as answered:
-            row = submit_job(client, _built(client, job, self._folder, 1), name, strict_s=strict_s)
+            row = submit_job(
+                client, build_job(client, job, self._folder, 1), name, strict_s=strict_s
+            )
             answered(
                 replace(
                     start,

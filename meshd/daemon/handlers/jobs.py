@@ -5,9 +5,8 @@ from __future__ import annotations
 import math
 import re
 import secrets
-from base64 import b64encode
 from collections import Counter
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import msgspec
@@ -15,9 +14,7 @@ import trio
 from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
-from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
-from meshd.core.ports import BlobUnreadable
-from meshd.core.storage import DAMAGED
+from meshd.core import BlobStored, JobCancelled, JobSubmitted, ReportJob
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema import JsonObject
@@ -25,7 +22,6 @@ from meshd.daemon.api.schema.jobs import (
     JobCheck,
     JobDetail,
     JobLogLine,
-    JobOutput,
     JobReceipt,
     JobSummary,
     LogsRequest,
@@ -37,7 +33,6 @@ from meshd.daemon.api.schema.jobs import (
     WaitStatus,
     WatchRequest,
 )
-from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_acceptance import (
     ANSWER_S,
@@ -62,20 +57,19 @@ from meshd.daemon.handlers.job_diagnosis import (
     diagnose_inputs,
     diagnose_job,
 )
-from meshd.daemon.handlers.job_lookup import check_not_expired, find_job, find_results
+from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import describe_requester, operator_refusal
 from meshd.daemon.handlers.job_passes import PassOutlook
-from meshd.daemon.handlers.job_start import check_retry_start, check_start
+from meshd.daemon.handlers.job_results import JobResults, describe_end
+from meshd.daemon.handlers.job_retry import retry_job
+from meshd.daemon.handlers.job_start import check_start
 from meshd.daemon.handlers.job_traffic import measured_traffic
 from meshd.daemon.handlers.job_waits import JobWaits
 from meshd.daemon.handlers.power import receipt_of
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.attempts import (
-    ATTEMPTS_MAX,
-    RETRYABLE,
     attempt_number,
     first_id,
-    next_attempt_id,
 )
 from meshd.scheduler.jobs.coordinator.job_log import LogLine
 from meshd.scheduler.jobs.holder.shard_runner import RunState
@@ -85,17 +79,13 @@ from meshd.scheduler.jobs.states import (
     JobStatus,
     JobView,
     Phase,
-    ResultRow,
     ShardView,
     WaitReason,
 )
 from meshd.scheduler.placement.wait import Awaited
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec
-from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
-
-INLINE_OUTPUT_BYTES_MAX = 2_048
-"""Maximum size of a shard output that is included in a result response, besides its CID."""
+from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
 
 LISTED_AT_ONCE = 100
 """Number of jobs that a listing summarizes before it yields to the daemon's other tasks."""
@@ -105,9 +95,6 @@ POLL_S = 1.0
 
 WAIT_NOTICE_S = 5.0
 """Time without progress after which a job's followers are told what it waits for."""
-
-REPAIR_S = 10.0
-"""Time for which a request for results waits while damaged ones are fetched again."""
 
 GATHER_S_PER_SHARD = 1e-5
 """Time per shard of a job for which its progress events are batched before they are streamed.
@@ -119,16 +106,10 @@ _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
 """Pattern of a valid job id: 1 to 40 letters, digits, ".", "_" or "-", starting alphanumeric."""
 
 
-class JobsApi:
+class JobsApi(JobResults):
     """The handlers for `/v1/jobs`, which read the scheduler's state and post commands to
     the node.
     """
-
-    def __init__(self, context: DaemonContext) -> None:
-        self._context = context
-        self._driver = context.driver
-        self._names = context.names
-        self._scheduler = context.node.scheduler
 
     async def all(self) -> list[JobSummary]:
         """List every job that this daemon has accepted, newest first."""
@@ -284,39 +265,7 @@ class JobsApi:
                 "not-leading" if another node must retry it, "other-operator" if the job is not
                 this operator's, or an error of `submit`.
         """
-        view = await self._find_after_inquiry(job)
-        name = given_id(view)
-        if error := operator_refusal(self._context, view, "retry"):
-            raise error
-        spec = view.row.spec
-        attempt = next_attempt_id(view)
-        is_spoilt = view.row.status is JobStatus.COMPLETED and view.sink == self._context.me
-        is_spoilt = is_spoilt and bool(self._scheduler.sink.damaged_shards(first_id(view)))
-        if view.row.status not in RETRYABLE and not view.row.is_restored and not is_spoilt:
-            message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
-            raise MeshError("not-retryable", message)
-        if is_void(view):
-            raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
-        if attempt is None:
-            raise MeshError("not-retryable", f"{name} has had {ATTEMPTS_MAX} attempts; submit anew")
-        home = view.row.home or self._context.me
-        if home != self._context.me and self._scheduler.coordinator.find(view.job) is None:
-            nodes = dict.fromkeys((home, *self._scheduler.replicator.members_of(view.job)[:1]))
-            entitled = (node for node in nodes if self._scheduler.has_say(node, view.job))
-            places = " or ".join(map(self._names.name_of, entitled))
-            raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
-        check_candidates(self._context, spec)
-        waits = await check_retry_start(self._context, view)
-        if self._find(first_id(view)).job != view.job:
-            raise MeshError("not-retryable", f"another request has just retried {name}")
-        self._context.check_store(len(msgspec.msgpack.encode(spec)))
-        if not all(map(self._context.blobs.has, spec.cids)):
-            message = f"the files of {name} are no longer stored; submit it again with its id"
-            raise InputError("blob-missing", f"{message}, and then retry it")
-        reclaim_blobs(self._context, spec.cids)
-        await accept(self._context, attempt, name, JobRetried(view.job))
-        view = self._find(attempt)
-        waits += durability_warnings(view, self._scheduler.replicator.durability(attempt, spec))
+        view, waits = await retry_job(self._context, job)
         return RetriedJob(**asdict(self._summary(view)), warnings=waits)
 
     async def cancel(self, job: str) -> JobSummary:
@@ -332,7 +281,7 @@ class JobsApi:
         if error := operator_refusal(self._context, view, "cancel"):
             raise error
         if view.row.status is not JobStatus.RUNNING:
-            raise MeshError("not-running", f"{name} has already ended: it {_ended(view)}")
+            raise MeshError("not-running", f"{name} has already ended: it {describe_end(view)}")
         if view.job in self._scheduler.led_elsewhere:
             message = f"{name} is led by {self._other_leader(view)}, and this restored node"
             raise MeshError("not-leading", f"{message} does not guard it; cancel it there")
@@ -363,134 +312,6 @@ class JobsApi:
             return None
         leader = self._guardians(view)[0]
         return "another guardian" if leader == self._context.me else self._names.name_of(leader)
-
-    def result(self, job: str, request: ResultRequest) -> list[JobOutput]:
-        """Return the outputs of a job whose sink is this node, in shard order.
-
-        Raises:
-            NotFound: "result-elsewhere" if another node is the sink; the message names it.
-            MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
-                asks for partial results. The same holds for "blob-damaged".
-        """
-        return self._outputs(job, *find_results(self._context, job), request)
-
-    async def verified_result(self, job: str, request: ResultRequest) -> list[JobOutput]:
-        """Return a job's outputs as `result` does, after replacing damaged ones where possible.
-
-        Raises:
-            MeshError: As `result` does, or "store-failed" if an output cannot be read at present.
-                A request for partial results gets such an output as missing instead.
-        """
-        unreadable = await self._await_repairs(find_results(self._context, job)[0])
-        outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
-        if unreadable and request.partial == "no":
-            shards = sorted(unreadable)
-            message = f"{_result_phrase(shards, job)} is stored but unreadable: "
-            message += f"{unreadable[shards[0]].message}, or use --partial for the other shards"
-            raise MeshError(unreadable[shards[0]].code, message)
-        return outputs
-
-    async def _await_repairs(self, identity: JobId) -> dict[int, BlobUnreadable]:
-        """Verify a job's results, and give the node some time to replace the damaged ones.
-
-        Returns:
-            The error for each shard whose result could not be read, and so may well be intact.
-        """
-        blobs = self._context.blobs
-        node = self._context.node
-        rows = self._scheduler.sink.results_of(identity)
-        damaged: list[Cid] = []
-        unreadable: dict[int, BlobUnreadable] = {}
-
-        def verify() -> None:
-            for shard, row in rows.items():
-                try:
-                    damaged.extend(cid for cid in row.cids if not blobs.verify(cid))
-                except BlobUnreadable as error:
-                    unreadable[shard] = error
-
-        def is_settled(cid: Cid) -> bool:
-            is_back = cid in node.blobs.pins and blobs.has(cid)
-            return is_back or node.blobs.repairs.is_beyond_repair(cid)
-
-        await trio.to_thread.run_sync(verify)
-        if damaged:
-            await self._driver.wait_until(lambda: all(map(is_settled, damaged)), REPAIR_S)
-        return unreadable
-
-    def _sound_results(
-        self, name: str, identity: JobId, request: ResultRequest
-    ) -> dict[int, ResultRow]:
-        """Return a job's results without the damaged ones, which only a partial request allows."""
-        rows = self._scheduler.sink.results_of(identity)
-        lost = self._context.node.blobs.pins.lost
-        damaged = sorted(shard for shard, row in rows.items() if any(c in lost for c in row.cids))
-        if damaged and request.partial == "no":
-            advice = "it is being fetched again, so ask again later"
-            if self._scheduler.sink.damaged_shards(identity):
-                is_own = self._scheduler.removals.is_in_charge(identity)
-                remedy = f"`meshd job retry {name}`" if is_own else "a new submission"
-                advice = f"{remedy} makes it again, and --partial gives the other shards"
-            message = f"{_result_phrase(damaged, name)} was damaged on this disk"
-            raise MeshError(DAMAGED, f"{message}; {advice}")
-        return {shard: row for shard, row in rows.items() if shard not in damaged}
-
-    def _outputs(
-        self,
-        job: str,
-        identity: JobId,
-        view: JobView | None,
-        request: ResultRequest,
-        unreadable: Collection[int] = (),
-    ) -> list[JobOutput]:
-        name = given_id(view) if view else job
-        if view is not None and view.sink != self._context.me:
-            sink = self._names.name_of(view.sink)
-            message = f"the results of {name} are delivered to {sink}; ask the daemon there"
-            exact = "" if identity == name else f", where {identity} names this job alone"
-            raise NotFound("result-elsewhere", message + exact)
-        outputs = self._sound_results(name, identity, request)
-        for shard in self._scheduler.sink.withdrawn_shards(view) if view else ():
-            outputs.pop(shard, None)
-        total = view.results if view else self._scheduler.sink.rows_of(identity)[0].shards
-        if len(outputs) < total and request.partial == "no":
-            if view is not None and view.row.status is not JobStatus.RUNNING:
-                check_not_expired(self._context, identity, name)
-            if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
-                some = f"; --partial gives {len(outputs)} of {total} shards" if outputs else ""
-                raise MeshError("job-failed", f"{name} {_ended(view)}: no result{some}")
-            if view is not None and view.row.status is JobStatus.COMPLETED:
-                message = f"the results of {name} are no longer here: "
-                message += "they were removed, or a full sink has evicted them"
-                raise NotFound("results-evicted", f"{message}; submit it again under a new id")
-            message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
-            raise MeshError("not-finished", message)
-        if view is not None:
-            spec = view.row.spec
-            kinds: dict[int, str | None] = {
-                i: spec.work(spec.shards[i]).kind for i in view.result_shards
-            }
-        else:  # if a job has stages, only its guardians know which shard numbers are missing
-            kinds = dict.fromkeys(range(total) if max(outputs, default=0) < total else ())
-            kinds |= {shard: row.kind for shard, row in outputs.items()}
-        return [
-            self._output(shard, row, kind, request)
-            if (row := outputs.get(shard)) and shard not in unreadable
-            else JobOutput(shard, "", None, kind)
-            for shard, kind in sorted(kinds.items())
-        ]
-
-    def _output(
-        self, shard: int, row: ResultRow, kind: str | None, request: ResultRequest
-    ) -> JobOutput:
-        cid = row.output
-        output = JobOutput(shard, cid, self._context.blobs.size(cid), kind)
-        output.files_cid = None if row.out_files is None else next(iter(row.out_files), "")
-        is_wanted = request.data == "yes" and (output.bytes or 0) <= INLINE_OUTPUT_BYTES_MAX
-        with suppress(BlobUnreadable):  # The client then downloads it, and is told if that fails.
-            if is_wanted and (data := self._context.blobs.get(cid)) is not None:
-                output.data = b64encode(data).decode()
-        return output
 
     # --- streams --------------------------------------------------------------------------------
 
@@ -616,13 +437,6 @@ class JobsApi:
 
     def _find(self, job: str) -> JobView:
         return find_job(self._context, job)
-
-    async def _find_after_inquiry(self, job: str) -> JobView:
-        """Find a job, once a restored node has given the others some time to report on it."""
-        first = first_id(self._find(job))
-        if self._scheduler.is_inquiring(first):
-            await self._driver.wait_until(lambda: not self._scheduler.is_inquiring(first), ANSWER_S)
-        return self._find(job)
 
     def _latest(self, identity: JobId) -> JobView:
         """Return the latest attempt at a known job, without `_find`'s search through all jobs."""
@@ -770,20 +584,3 @@ def _run(row: JobRow, number: int | None) -> tuple[int | None, bool]:
     if number is None or number < size:
         return number, False
     return row.copies[number - size], True
-
-
-def _result_phrase(shards: list[int], job: str) -> str:
-    """Name the result of the first of some shards, and count the others."""
-    more = f" (and {len(shards) - 1} more)" * (len(shards) > 1)
-    return f"the result of shard {shards[0]}{more} of {job}"
-
-
-def _ended(view: JobView) -> str:
-    """Describe how a job ended, as a phrase such as "was cancelled" that follows its id."""
-    match view.row.status:
-        case JobStatus.CANCELLED:
-            return "was cancelled"
-        case JobStatus.FAILED:
-            return f"failed ({view.row.code})" if view.row.code else "failed"
-        case status:
-            return status.value

@@ -1,0 +1,187 @@
+"""API handlers that return the results of jobs, after verifying them."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Collection
+from contextlib import suppress
+
+import trio
+
+from meshd.core.ports import BlobUnreadable
+from meshd.core.storage import DAMAGED
+from meshd.daemon.api.schema.jobs import (
+    JobOutput,
+    ResultRequest,
+)
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_lookup import check_not_expired, find_results
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.states import (
+    JobStatus,
+    JobView,
+    ResultRow,
+)
+from protocols.errors import MeshError, NotFound
+from protocols.types import Cid, JobId
+
+INLINE_OUTPUT_BYTES_MAX = 2_048
+"""Maximum size of a shard output that is included in a result response, besides its CID."""
+
+REPAIR_S = 10.0
+"""Time for which a request for results waits while damaged ones are fetched again."""
+
+
+class JobResults:
+    """The part of `JobsApi` that reads the results which this node stores as a sink."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        self._driver = context.driver
+        self._names = context.names
+        self._scheduler = context.node.scheduler
+
+    def result(self, job: str, request: ResultRequest) -> list[JobOutput]:
+        """Return the outputs of a job whose sink is this node, in shard order.
+
+        Raises:
+            NotFound: "result-elsewhere" if another node is the sink; the message names it.
+            MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
+                asks for partial results. The same holds for "blob-damaged".
+        """
+        return self._outputs(job, *find_results(self._context, job), request)
+
+    async def verified_result(self, job: str, request: ResultRequest) -> list[JobOutput]:
+        """Return a job's outputs as `result` does, after replacing damaged ones where possible.
+
+        Raises:
+            MeshError: As `result` does, or "store-failed" if an output cannot be read at present.
+                A request for partial results gets such an output as missing instead.
+        """
+        unreadable = await self._await_repairs(find_results(self._context, job)[0])
+        outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
+        if unreadable and request.partial == "no":
+            shards = sorted(unreadable)
+            message = f"{_result_phrase(shards, job)} is stored but unreadable: "
+            message += f"{unreadable[shards[0]].message}, or use --partial for the other shards"
+            raise MeshError(unreadable[shards[0]].code, message)
+        return outputs
+
+    async def _await_repairs(self, identity: JobId) -> dict[int, BlobUnreadable]:
+        """Verify a job's results, and give the node some time to replace the damaged ones.
+
+        Returns:
+            The error for each shard whose result could not be read, and so may well be intact.
+        """
+        blobs = self._context.blobs
+        node = self._context.node
+        rows = self._scheduler.sink.results_of(identity)
+        damaged: list[Cid] = []
+        unreadable: dict[int, BlobUnreadable] = {}
+
+        def verify() -> None:
+            for shard, row in rows.items():
+                try:
+                    damaged.extend(cid for cid in row.cids if not blobs.verify(cid))
+                except BlobUnreadable as error:
+                    unreadable[shard] = error
+
+        def is_settled(cid: Cid) -> bool:
+            is_back = cid in node.blobs.pins and blobs.has(cid)
+            return is_back or node.blobs.repairs.is_beyond_repair(cid)
+
+        await trio.to_thread.run_sync(verify)
+        if damaged:
+            await self._driver.wait_until(lambda: all(map(is_settled, damaged)), REPAIR_S)
+        return unreadable
+
+    def _sound_results(
+        self, name: str, identity: JobId, request: ResultRequest
+    ) -> dict[int, ResultRow]:
+        """Return a job's results without the damaged ones, which only a partial request allows."""
+        rows = self._scheduler.sink.results_of(identity)
+        lost = self._context.node.blobs.pins.lost
+        damaged = sorted(shard for shard, row in rows.items() if any(c in lost for c in row.cids))
+        if damaged and request.partial == "no":
+            advice = "it is being fetched again, so ask again later"
+            if self._scheduler.sink.damaged_shards(identity):
+                is_own = self._scheduler.removals.is_in_charge(identity)
+                remedy = f"`meshd job retry {name}`" if is_own else "a new submission"
+                advice = f"{remedy} makes it again, and --partial gives the other shards"
+            message = f"{_result_phrase(damaged, name)} was damaged on this disk"
+            raise MeshError(DAMAGED, f"{message}; {advice}")
+        return {shard: row for shard, row in rows.items() if shard not in damaged}
+
+    def _outputs(
+        self,
+        job: str,
+        identity: JobId,
+        view: JobView | None,
+        request: ResultRequest,
+        unreadable: Collection[int] = (),
+    ) -> list[JobOutput]:
+        name = given_id(view) if view else job
+        if view is not None and view.sink != self._context.me:
+            sink = self._names.name_of(view.sink)
+            message = f"the results of {name} are delivered to {sink}; ask the daemon there"
+            exact = "" if identity == name else f", where {identity} names this job alone"
+            raise NotFound("result-elsewhere", message + exact)
+        outputs = self._sound_results(name, identity, request)
+        for shard in self._scheduler.sink.withdrawn_shards(view) if view else ():
+            outputs.pop(shard, None)
+        total = view.results if view else self._scheduler.sink.rows_of(identity)[0].shards
+        if len(outputs) < total and request.partial == "no":
+            if view is not None and view.row.status is not JobStatus.RUNNING:
+                check_not_expired(self._context, identity, name)
+            if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
+                some = f"; --partial gives {len(outputs)} of {total} shards" if outputs else ""
+                raise MeshError("job-failed", f"{name} {describe_end(view)}: no result{some}")
+            if view is not None and view.row.status is JobStatus.COMPLETED:
+                message = f"the results of {name} are no longer here: "
+                message += "they were removed, or a full sink has evicted them"
+                raise NotFound("results-evicted", f"{message}; submit it again under a new id")
+            message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
+            raise MeshError("not-finished", message)
+        if view is not None:
+            spec = view.row.spec
+            kinds: dict[int, str | None] = {
+                i: spec.work(spec.shards[i]).kind for i in view.result_shards
+            }
+        else:  # if a job has stages, only its guardians know which shard numbers are missing
+            kinds = dict.fromkeys(range(total) if max(outputs, default=0) < total else ())
+            kinds |= {shard: row.kind for shard, row in outputs.items()}
+        return [
+            self._output(shard, row, kind, request)
+            if (row := outputs.get(shard)) and shard not in unreadable
+            else JobOutput(shard, "", None, kind)
+            for shard, kind in sorted(kinds.items())
+        ]
+
+    def _output(
+        self, shard: int, row: ResultRow, kind: str | None, request: ResultRequest
+    ) -> JobOutput:
+        cid = row.output
+        output = JobOutput(shard, cid, self._context.blobs.size(cid), kind)
+        output.files_cid = None if row.out_files is None else next(iter(row.out_files), "")
+        is_wanted = request.data == "yes" and (output.bytes or 0) <= INLINE_OUTPUT_BYTES_MAX
+        with suppress(BlobUnreadable):  # The client then downloads it, and is told if that fails.
+            if is_wanted and (data := self._context.blobs.get(cid)) is not None:
+                output.data = b64encode(data).decode()
+        return output
+
+
+def _result_phrase(shards: list[int], job: str) -> str:
+    """Name the result of the first of some shards, and count the others."""
+    more = f" (and {len(shards) - 1} more)" * (len(shards) > 1)
+    return f"the result of shard {shards[0]}{more} of {job}"
+
+
+def describe_end(view: JobView) -> str:
+    """Describe how a job ended, as a phrase such as "was cancelled" that follows its id."""
+    match view.row.status:
+        case JobStatus.CANCELLED:
+            return "was cancelled"
+        case JobStatus.FAILED:
+            return f"failed ({view.row.code})" if view.row.code else "failed"
+        case status:
+            return status.value
