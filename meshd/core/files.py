@@ -103,3 +103,15 @@ def listing_of(files: Iterable[OutputFile]) -> bytes:
     """Return the result of a run that publishes these files: a line with tabs for each."""
     lines = (f"{file.name}\t{file.size}\t{file.cid}\n" for file in files)
     return LISTING_HEAD + "".join(lines).encode()
+
+
+def parse_listing(data: bytes) -> tuple[OutputFile, ...] | None:
+    """Return the files in a result of `listing_of`, or None if the data is not a valid listing."""
+    if not data.startswith(LISTING_HEAD) or not data.endswith(b"\n"):
+        return None
+    try:
+        lines = (line.split("\t") for line in data.decode().split("\n")[1:-1])
+        rows = [(name, cid, int(size)) for name, size, cid in lines]
+        return msgspec.convert(rows, tuple[OutputFile, ...])
+    except (ValueError, msgspec.ValidationError):
+        return None

@@ -37,6 +37,7 @@ class RowPolicy(Enum):
 ROW_POLICIES: dict[RowPolicy, tuple[str, ...]] = {
     RowPolicy.DATA: (
         *("file/", "original/", "other-holder/", "foreign-file/", "blob/", "set-aside/"),
+        "removed-output/",
         *("standing-job/", "standing-result/", "standing-order/"),
         *("standing/", "bootstrap/", "bootstrap-older/", "own-certificate"),
     ),

@@ -24,6 +24,7 @@ from meshd.network.files.published import (
     FOREIGN_ROW,
     HOLDER_ROW,
     ORIGINAL_ROW,
+    REMOVED_OUTPUT_ROW,
     original_rows,
 )
 from meshd.network.files.table import file_rows
@@ -106,7 +107,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
     **dict.fromkeys((FILE_ROW, FOREIGN_ROW, LISTED_ROW), file_rows.decode),
     **dict.fromkeys(
-        (LISTING_ROW, FIRST_MANIFEST_ROW, PROCESSED_ROW),
+        (LISTING_ROW, FIRST_MANIFEST_ROW, PROCESSED_ROW, REMOVED_OUTPUT_ROW),
         partial(msgspec.json.decode, type=Nanoseconds),
     ),
     ORIGINAL_ROW: original_rows.decode,

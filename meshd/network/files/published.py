@@ -47,6 +47,9 @@ HOLDER_ROW = "other-holder/"
 FOREIGN_ROW = "foreign-file/"
 """Key prefix of the row that marks a file as another operator's output. It repeats the file's."""
 
+REMOVED_OUTPUT_ROW = "removed-output/"
+"""Key prefix of the row with the steady time at which an output was removed. Its name follows."""
+
 original_rows = msgspec.msgpack.Decoder(Original)
 """The decoder of an `Original`'s stored row."""
 
@@ -65,6 +68,9 @@ REMOVALS_MAX = 4_096
 A follower that has missed a removal finds that the checksum differs, and asks for all files. That
 does not happen while files are removed oldest first, or before any follower has been told of them.
 """
+
+REMOVED_OUTPUTS_MAX = 10_000
+"""Number of removed outputs of jobs that a node remembers on disk. It forgets the oldest first."""
 
 REPAIR_WAIT_NS = 30 * SECOND
 """Time for which a file whose blob is damaged stays listed, so that it can be stored again."""
@@ -115,6 +121,8 @@ class PublishedFiles:
         self._originals: dict[str, Original] = {}
         self._removals: OrderedDict[str, _Removal] = OrderedDict()
         """The removed and replaced files that have been reported to a follower, oldest first."""
+        self._removed_outputs: OrderedDict[str, None] = OrderedDict()
+        """The names of the outputs that were removed on purpose, oldest first."""
         self._stamp: Instant = 0
         """The latest time that a change or a reply has used. The next change gets a later one."""
         self._reported: Instant = 0
@@ -170,6 +178,10 @@ class PublishedFiles:
         """Return the node with the other copy of an output, or None if it has only one."""
         return self._other_holders.get(name)
 
+    def was_removed(self, name: str) -> bool:
+        """Return whether a request or the retention has removed this output, rather than damage."""
+        return name in self._removed_outputs and self.get(name) is None
+
     def has_blob(self, file: OutputFile) -> bool:
         return file.cid in self._blobs.pins
 
@@ -186,7 +198,7 @@ class PublishedFiles:
             case FilePublished():
                 return self._publish(event, now)
             case FileRemoved(name=name):
-                return self._remove(name, steady)
+                return self._discard(name, steady)
             case FileExpected(name=name, size=size):
                 return [] if self.refusal(name, size) else self._make_room(name, size, steady)
             case OriginalsChanged(by_name=changes):
@@ -214,14 +226,18 @@ class PublishedFiles:
     def _restore(self, started: Started, steady: Instant) -> list[Effect]:
         """Hold the stored files again, and await the repair of those whose blobs are gone."""
         self._table.restore(value for key, value in started.rows if key.startswith(FILE_ROW))
+        removed = []
         for key, value in started.rows:
             if key.startswith(ORIGINAL_ROW):
                 self._originals[key.removeprefix(ORIGINAL_ROW)] = original_rows.decode(value)
             elif key.startswith(HOLDER_ROW):
                 self._other_holders[key.removeprefix(HOLDER_ROW)] = NodeId(value.decode())
+            elif key.startswith(REMOVED_OUTPUT_ROW):
+                removed.append((int(value), key.removeprefix(REMOVED_OUTPUT_ROW)))
+        self._removed_outputs = OrderedDict.fromkeys(name for _, name in sorted(removed))
         effects: list[Effect] = []
         for name in [name for name in self._other_holders if self.get(name) is None]:
-            effects += self._set_other_holder(name, None)  # Release 0.4.0 has removed the file.
+            effects += self.set_other_holder(name, None)  # Release 0.4.0 has removed the file.
         self._foreign.restore(value for key, value in started.rows if key.startswith(FOREIGN_ROW))
         for file in [file for file in self._foreign.after(-1) if self.get(file.name) != file]:
             effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
@@ -305,7 +321,7 @@ class PublishedFiles:
             victim = next((file for file in self._victims() if file.name != name), None)
             if victim is None:
                 break
-            effects += self._remove(victim.name, steady)
+            effects += self._expire(victim, "files-max-mb", steady)
         return effects
 
     def _remove_expired(self, steady: Instant) -> list[Effect]:
@@ -313,8 +329,13 @@ class PublishedFiles:
         while (file := self._table.oldest()) and self.retention.is_exceeded(
             file.published_at, 0, steady
         ):
-            effects += self._remove(file.name, steady)
+            effects += self._expire(file, "files-max-age", steady)
         return effects
+
+    def _expire(self, file: PublishedFile, setting: str, steady: Instant) -> list[Effect]:
+        """Remove a file for the retention, and log the setting that demands it."""
+        note = Note("file-expired", {"name": file.name, "cid": file.cid, "retention": setting})
+        return [*self._discard(file.name, steady), note]
 
     # --- changes ----------------------------------------------------------------------------------
 
@@ -381,23 +402,41 @@ class PublishedFiles:
         effects: list[Effect] = [self._table.put(file)]
         if earlier is not None:
             self._bury(earlier, steady)
-        effects += self._set_other_holder(file.name, other)
+        if file.name in self._removed_outputs:
+            effects.append(self._forget_removal(file.name))
+        effects += self.set_other_holder(file.name, other)
         effects += [self._foreign.put(file)] if is_foreign else self._unmark(file.name)
         return effects + self._make_room(file.name, None, steady)
+
+    def _discard(self, name: str, steady: Instant) -> list[Effect]:
+        """Remove a file on purpose, and store a record of that if it is the output of a job."""
+        file = self.get(name)
+        effects = self._remove(name, steady)
+        if file is not None and file.copy is not None:
+            self._removed_outputs[name] = None
+            effects.append(Persist(REMOVED_OUTPUT_ROW + name, b"%d" % steady))
+            if len(self._removed_outputs) > REMOVED_OUTPUTS_MAX:
+                effects.append(self._forget_removal(next(iter(self._removed_outputs))))
+        return effects
+
+    def _forget_removal(self, name: str) -> Persist:
+        del self._removed_outputs[name]
+        return Persist(REMOVED_OUTPUT_ROW + name, None)
 
     def _remove(self, name: str, steady: Instant) -> list[Effect]:
         file = self.get(name)
         if file is None:
             return []
         self._bury(file, steady)
-        forgotten = [*self._set_other_holder(name, None), *self._unmark(name)]
+        forgotten = [*self.set_other_holder(name, None), *self._unmark(name)]
         self.holds.release(OwnerKind.FILE, name)
         return [self._table.remove(name), *forgotten]
 
     def _unmark(self, name: str) -> list[Effect]:
         return [self._foreign.remove(name)] if name in self._foreign.files else []
 
-    def _set_other_holder(self, name: str, node: NodeId | None) -> list[Effect]:
+    def set_other_holder(self, name: str, node: NodeId | None) -> list[Effect]:
+        """Record the node with the other copy of an output, or with None that there is none."""
         if node is not None:
             self._other_holders[name] = node
             return [Persist(HOLDER_ROW + name, node.encode())]
