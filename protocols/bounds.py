@@ -137,6 +137,12 @@ REVOKED_MAX = 1_024
 CAPABILITY_CHARS_MAX = 8_192
 """Maximum length of a client's capability token, in characters."""
 
+WARNINGS_MAX = 32
+"""Maximum number of warnings about its inputs that are stored with a job."""
+
+WARNING_CHARS_MAX = 1_500
+"""Maximum length of a warning that is stored with a job, in characters."""
+
 SHARDS_MAX = 10_000
 """Maximum number of shards in a job that is not split, including the copies that verify results."""
 

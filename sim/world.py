@@ -115,7 +115,8 @@ from sim.outcomes.recorder import (
     predicted_arrival,
 )
 from sim.scenario.actions import Submit
-from sim.scenario.workload import published_shards, stored_job
+from sim.scenario.published_inputs import PatternInputs, published_inputs
+from sim.scenario.workload import stored_job
 from sim.world_options import WorldOptions as WorldOptions
 
 PACKET_LIFETIME_NS = 60 * SECOND
@@ -606,6 +607,7 @@ class World(Simulator):
         id: str = "",
         strict_ns: Duration = 0,
         user: str = "",
+        inputs: PatternInputs | None = None,
     ) -> JobId:
         """Store `blobs` on the named node, submit a job there, and return the job's id.
 
@@ -616,6 +618,7 @@ class World(Simulator):
                 `nightly@3f9a01c2`.
             strict_ns: Time after which the job is withdrawn unless it is durable; 0 for never.
             user: The user whose fair share the job counts against; "" for the node's owner.
+            inputs: The published files that the first shards take.
         """
         host = self.hosts[name]
         for data in blobs:
@@ -632,7 +635,7 @@ class World(Simulator):
         event = JobSubmitted(
             job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET, user or UNSET
         )
-        self.inject(host, event)
+        self.inject(host, inputs.added_to(event, spec) if inputs else event)
         return key
 
     def _identity(self, name: str, job: JobId) -> JobId:
@@ -774,8 +777,9 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     """
     store = partial(world.store, asked.source)
     number = len(world.recorder.jobs)
-    files = published_shards(world.hosts.values(), asked.published) if asked.published else ()
+    inputs = published_inputs(world.hosts.values(), asked, world.now)
+    files = inputs.shards
     spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id, files)
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
     strict_ns = parse_duration(asked.strict) if asked.strict else 0
-    return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "")
+    return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "", inputs)

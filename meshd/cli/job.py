@@ -64,7 +64,7 @@ from meshd.host.adapters.terminal import (
     working,
 )
 from meshd.host.jobfiles import build, read
-from meshd.host.jobfiles.published import HeldFile, HeldFileFinder
+from meshd.host.jobfiles.published import FoundFiles, HeldFile, HeldFileFinder
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
@@ -235,7 +235,7 @@ class JobOverrides:
         """Read a job file, apply the overrides, and return the job ready to submit."""
         parsed = read.read_job(file, self.shards)
         client.get("/v1/id")  # Fail before splitting any files if no daemon is running.
-        job = build_job(parsed, self.split, held_file_finder(client, print_warning))
+        job = build_job(parsed, self.split, held_file_finder(client))
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
         if self.deadline is not None:
@@ -252,7 +252,7 @@ def validate(file: File, split: Split = 1, json: Json = False) -> None:
     """
     parsed = read.read_job(file)
     example = HeldFile("", cid_of(b""), 0, "node")
-    spec = msgspec.convert(build_job(parsed, split, lambda *_: [example]).spec, JobSpec)
+    spec = msgspec.convert(build_job(parsed, split, lambda *_: FoundFiles([example])).spec, JobSpec)
     if any(shard.held_by for shard in spec.shards):
         print_status("the shards are counted as if each 'published' pattern matched one file")
     stages = Counter(spec.stage_name(shard) for shard in spec.shards)
@@ -297,8 +297,10 @@ def plan(
         if error.code != "bad-request":  # A daemon of release 0.4.0 does not accept sizes.
             raise
         answer = client.post("/v1/jobs/plan", spec=job.spec, id=None)
+    for warning in job.warnings:
+        print_warning(warning)
     if json:
-        print_json(answer)
+        print_json(answer | {"warnings": job.warnings})
     else:
         _print_plan(answer)
         _print_excluded(answer["others"], everyone)
@@ -412,6 +414,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("guardians", ", ".join(answer["guardians"])),
             ("results at", f"{answer['sink_name']} ({answer['sink']})"),
             *_traffic_field(answer),
+            *(("warning", warning) for warning in answer.get("warnings", ())),
         ]
     )
     shards = answer["shard_list"]

@@ -9,7 +9,7 @@ import glob
 import sys
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import groupby
 from pathlib import Path
@@ -19,18 +19,19 @@ import typer
 
 from meshd.cli.job import JobName
 from meshd.cli.output import (
+    Columns,
     Home,
     Json,
     check_room,
     format_bytes,
     format_count,
-    print_table,
+    print_records,
     write_file,
 )
-from meshd.client.connection import Client
+from meshd.client.connection import Client, job_path
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files
-from meshd.core.files import LISTING_HEAD
+from meshd.core.files import LISTING_HEAD, parse_listing
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.terminal import (
     print_bytes,
@@ -82,7 +83,8 @@ def result(
     Run this on the job's sink, the node that stores its results. The output arrays of a model are
     concatenated and written as .csv, .json or .npz, depending on the file's extension. The output
     of programs is written unchanged. Their other files in out/ are downloaded with --out-files.
-    For a job that has published its outputs, the files are listed with their holders.
+    For a job that has published its outputs, the files are listed with their holders and sources,
+    or as removed or lost.
 
     Example: meshd job result 3f2a -o labels.csv
     """
@@ -97,11 +99,11 @@ def result(
     elif not json:
         mention_out_files(job, answer)
     if json and output is None:
-        print_json(_without_data(answer))
+        print_json(_with_published(_without_data(answer), _published(client, job, rows)))
     elif not rows:
         raise MeshError("not-finished", f"no shard of {job} has a result")
-    elif output is None and (published := _published(client, rows)) is not None:
-        print_table(("NAME", "SIZE", "HOLDERS"), published, "the job has published no files")
+    elif output is None and (published := _published(client, job, rows)) is not None:
+        _print_published(job, published)
     elif output is None:
         _print(_joined(client, rows, ""))
     else:
@@ -131,23 +133,91 @@ def _write_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -
         raise error
 
 
-def _published(client: Client, rows: list[dict[str, Any]]) -> list[Sequence[str]] | None:
-    """Return the name, size and present holders of each file that a job has published, or None."""
-    if not b64decode(rows[0].get("data", "")).startswith(LISTING_HEAD):
+def _published(client: Client, job: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]] | None:
+    """Return the files that a job has published, or None if its results are not listings.
+
+    Each is a `PublishedOutput` record with the names of its holders.
+    """
+    if not rows or not _is_listing(client, rows[0]):
         return None
-    listings = (client.output(row).removeprefix(LISTING_HEAD).decode() for row in rows)
-    files = [line.split("\t") for listing in listings for line in listing.split("\n")[:-1]]
-    if not all(len(file) == 3 and file[1].isdecimal() for file in files):
+    try:
+        answer = client.get(job_path(job, "/files"))
+    except MeshError as error:
+        if error.code != "unknown-path":
+            raise
+        return _listed(client, rows)
+    if not answer["job"]["shards"]:  # Its program has only printed something like a listing.
         return None
+    if unread := sorted(map(int, answer["job"]["unread"])):
+        print_warning(f"the listings of these shards cannot be read: {_ranges(unread)}")
+    names = answer["node_names"]
+    return [
+        file | {"holder_names": sorted(names[node] for node in file["holders"])}
+        for file in answer["job"]["outputs"]
+    ]
+
+
+def _is_listing(client: Client, row: dict[str, Any]) -> bool:
+    if "data" in row:
+        return b64decode(row["data"]).startswith(LISTING_HEAD)
+    with closing(client.blob_chunks(row["cid"])) as chunks:
+        return next(chunks, b"").startswith(LISTING_HEAD)
+
+
+def _listed(client: Client, rows: list[dict[str, Any]]) -> list[dict[str, Any]] | None:
+    """Return a job's files as far as a daemon of release 0.5.0 knows them, as `_published` does."""
+    files: list[dict[str, Any]] = []
+    for row in rows:
+        if (listing := parse_listing(client.output(row))) is None:
+            return None
+        files += (
+            {"name": f.name, "cid": f.cid, "bytes": f.size, "shard": row["shard"]} for f in listing
+        )
     holders = defaultdict(list)
     if files:
-        folder = glob.escape(files[0][0].partition("/")[0])
-        for file in list_files(client, folder, ())["files"]:
-            holders[file["name"]].append(file["node_name"])
-    return [
-        (name, format_bytes(int(size)), ", ".join(holders[name]) or "unknown")
-        for name, size, _ in files
-    ]
+        found = list_files(client, glob.escape(files[0]["name"].partition("/")[0]), ())
+        gone = {node["node"] for node in found["nodes"] if node["gone"]}
+        for file in found["files"]:
+            if file["node"] not in gone:
+                holders[file["name"]].append(file["node_name"])
+    for file in files:
+        names = holders[file["name"]]
+        file |= {"holder_names": names, "state": "present" if names else "unknown", "source": ""}
+    return files
+
+
+def _print_published(job: str, files: list[dict[str, Any]]) -> None:
+    columns: Columns = {
+        "NAME": "name",
+        "SIZE": lambda file: format_bytes(file["bytes"]),
+        "HOLDERS": _describe_holders,
+    }
+    if any(file["source"] for file in files):
+        columns = {**columns, "SOURCE": lambda file: file["source"] or None}
+    print_records(files, columns, "the job has published no files")
+    if count := sum(file["state"] in ("removed", "lost") for file in files):
+        total = format_count(len(files), "file")
+        print_warning(
+            f"{job} lacks {count:,} of its {total}; to make them again: meshd job retry {job}"
+        )
+
+
+def _describe_holders(file: dict[str, Any]) -> str:
+    if file["state"] == "lost":
+        return "lost: every holder is gone"
+    return ", ".join(file["holder_names"]) or str(file["state"])
+
+
+def _with_published(
+    rows: list[dict[str, Any]], files: list[dict[str, Any]] | None
+) -> list[dict[str, Any]]:
+    """Return the results of shards, each with its files if the job has published its outputs."""
+    if files is None:
+        return rows
+    by_shard = defaultdict(list)
+    for file in files:
+        by_shard[file["shard"]].append(file)
+    return [row | {"published": by_shard[row["shard"]]} for row in rows]
 
 
 def _ranges(numbers: list[int]) -> str:

@@ -70,6 +70,14 @@ PublishedOn = Annotated[
         autocompletion=complete_node,
     ),
 ]
+PartialInputs = Annotated[
+    bool,
+    typer.Option(
+        "--partial",
+        help="Run on the files that are left, with a warning, if some that --published would "
+        "match are removed or lost.",
+    ),
+]
 
 
 @with_option_groups
@@ -80,6 +88,7 @@ def run(
     shard: ShardOptions,
     published: Published = None,
     published_on: PublishedOn = None,
+    partial: PartialInputs = False,
     job: JobOptions,
     strict: Strict = False,
     strict_timeout: StrictTimeout = None,
@@ -97,6 +106,7 @@ def run(
     keys = shard.to_keys(job.deadline) | job.to_keys()
     keys |= program_keys(command, container.image, shard.file) | container.to_keys()
     keys = _with_published(keys, published, published_on, job.stdin)
+    keys |= {"partial": True} if partial else {}
     submission = Submission.from_options(job.name, strict, strict_timeout)
     run_job(Client(home), keys, submission, stdin=job.stdin, json=json)
 
@@ -194,7 +204,7 @@ def _submit(
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(ParsedDocument(keys), Path(), "the job", title)
     if complete is None:
-        built = build_job(parsed, find=held_file_finder(client, print_warning))
+        built = build_job(parsed, find=held_file_finder(client))
     else:  # Warnings about the program would not hold for the completed job.
         for warning in parsed.region_warnings:
             print_warning(warning)

@@ -31,7 +31,7 @@ def build_job(client: Client, job: Job | Path, folder: Path | None, split: int) 
         written = read_job(Path(job))
     for warning in written.warnings:
         _log.warning(warning)
-    return build(written, split, held_file_finder(client, _log.warning))
+    return build(written, split, held_file_finder(client))
 
 
 def _build_python_job(client: Client, job: Job, folder: Path, split: int) -> BuiltJob:
@@ -48,7 +48,7 @@ def _build_python_job(client: Client, job: Job, folder: Path, split: int) -> Bui
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
         keys = replace(job, requirements=()).to_document()
         parsed = check_generated_job(keys, folder, "the job", "job")
-        built = build(parsed, find=held_file_finder(client, _log.warning))
+        built = build(parsed, find=held_file_finder(client))
     else:
         message = "'requirements' needs a 'function', or a command that starts with \"python\""
         raise InputError("bad-job-file", message)

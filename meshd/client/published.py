@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import urlencode
 
@@ -11,9 +11,11 @@ import msgspec
 
 from meshd.client.connection import Client
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.published import HeldFile, HeldFileFinder
+from meshd.host.jobfiles.published import FoundFiles, HeldFile, HeldFileFinder
+from meshd.network.files.outputs import OutputSet, input_label
+from meshd.network.files.pattern_check import MatchedFile, check_pattern
 from protocols.bounds import BLOB_BYTES_MAX
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.errors import InputError, NotFound
 
 MATCH_WAIT_S = 1.0
 """Time for which a job waits for a match, because news of a node's first file travels by gossip."""
@@ -34,9 +36,12 @@ def publish_file(client: Client, name: str, content: Content) -> dict[str, Any]:
     return dict(msgspec.json.decode(client.request("POST", path, content.joined_chunks())))
 
 
-def list_files(client: Client, pattern: str, nodes: Iterable[str]) -> dict[str, Any]:
+def list_files(
+    client: Client, pattern: str, nodes: Iterable[str], **options: str
+) -> dict[str, Any]:
     """Return the `FileList` record of the files that match a pattern on some nodes, or on all."""
-    return dict(client.get(f"/v1/files?{_query(pattern=pattern, nodes=','.join(nodes))}"))
+    query = _query(pattern=pattern, nodes=",".join(nodes), **options)
+    return dict(client.get(f"/v1/files?{query}"))
 
 
 def remove_files(client: Client, pattern: str) -> list[dict[str, Any]]:
@@ -52,68 +57,68 @@ def _query(**values: str) -> str:
         raise InputError("bad-file-name", f"{error.object!r} is not valid UTF-8") from None
 
 
-def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFinder:
-    """Return the function with which a job's `published` patterns are looked up on a daemon.
+def held_file_finder(client: Client) -> HeldFileFinder:
+    """Return the function with which a job's `published` patterns are looked up on a daemon."""
 
-    It calls `warn` if a node's list is old, or if files are left out because their node is gone.
-    """
-
-    def find(pattern: str, nodes: Sequence[str]) -> list[HeldFile]:
+    def find(pattern: str, nodes: Sequence[str], partial: bool) -> FoundFiles:
         found = _list_when_settled(client, pattern, nodes)
         if found["nearby_only"]:
             message = "a node in a lattice knows only its neighbourhood, so name the nodes that"
             raise InputError("bad-job", f"{message} hold the files: published_on or --published-on")
-        gone = {node["node"] for node in found["nodes"] if node["gone"]}
-        matched = _once_each(found["files"], gone)
-        files = [file for file in matched if file["node"] not in gone]
-        if lost := sorted({file["node_name"] for file in matched if file["node"] in gone}):
-            message = f"files that match {pattern!r} are on nodes that are gone: {', '.join(lost)}"
-            if nodes or not files:
-                raise MeshError("holder-gone", message)
-            warn(f"{message}; the job leaves them out")
+        jobs = msgspec.convert(found.get("jobs", ()), list[OutputSet])
+        searched = {node["node"] for node in found["nodes"]} if nodes else set()
+        files, warnings = check_pattern(pattern, _matched(found), jobs, searched, partial=partial)
         if not files:
             reasons = "; ".join(found["warnings"]) or "see `meshd file ls`"
             raise NotFound("no-such-files", f"no published file matches {pattern!r}; {reasons}")
-        for warning in found["warnings"]:
-            warn(warning)
-        return [
+        held = [
             HeldFile(
-                f"{file['node_name']}:{file['name']}", file["cid"], file["bytes"], file["node"]
+                input_label(each.node_name, each.name, each.source), each.cid, each.size, each.node
             )
-            for file in files
+            for each in files
         ]
+        return FoundFiles(held, [*warnings, *found["warnings"]])
 
     return find
 
 
-def _once_each(files: list[dict[str, Any]], gone: set[str]) -> list[dict[str, Any]]:
-    """Return files with only one copy of each output of a job: its maker's latest, if possible.
-
-    Raises:
-        MeshError: "holder-gone" if an output is only on nodes that are gone.
-    """
-    # A list that was stored by release 0.4.0 has the first copy of an output without its mark.
-    marked = {(file["name"], file["cid"]) for file in files if file.get("copy")}
-    files = [
-        file | {"copy": file.get("copy") or 1} if (file["name"], file["cid"]) in marked else file
-        for file in files
+def _matched(found: dict[str, Any]) -> list[MatchedFile]:
+    """Return the files of a `FileList` record."""
+    gone = {node["node"] for node in found["nodes"] if node["gone"]}
+    return [
+        MatchedFile(
+            name=file["name"],
+            cid=file["cid"],
+            size=file["bytes"],
+            node=file["node"],
+            node_name=file["node_name"],
+            copy=file.get("copy"),
+            published_at=file.get("published_at", ""),
+            is_gone=file["node"] in gone,
+        )
+        for file in found["files"]
     ]
-    outputs = [file for file in files if file.get("copy")]
-    outputs.sort(key=lambda file: (file["node"] not in gone, -file["copy"], file["published_at"]))
-    best = {file["name"]: file for file in outputs}
-    for name, file in best.items():
-        if file["node"] in gone:
-            message = f"the output {name} is only on {file['node_name']}, which is gone"
-            advice = "start that node, run the job that made it again, or use published_on"
-            raise MeshError("holder-gone", f"{message}; {advice}")
-    return [file for file in files if not file.get("copy") or best[file["name"]] is file]
+
+
+def _list_with_jobs(client: Client, pattern: str, nodes: Sequence[str]) -> dict[str, Any]:
+    """List files with the outputs of the jobs that made them, or warn that the daemon cannot."""
+    try:
+        return list_files(client, pattern, nodes, jobs="yes")
+    except InputError as error:
+        if error.code != "bad-request":
+            raise
+    found = list_files(client, pattern, nodes)
+    if any(file.get("copy") for file in found["files"]):
+        message = f"this daemon's release cannot check whether the outputs that match {pattern!r}"
+        found["warnings"].append(f"{message} are complete and from one run; upgrade it")
+    return found
 
 
 def _list_when_settled(client: Client, pattern: str, nodes: Sequence[str]) -> dict[str, Any]:
     """List files, and retry briefly if the result may lack some that were only just published."""
     began = time.monotonic()
     while True:
-        found = list_files(client, pattern, nodes)
+        found = _list_with_jobs(client, pattern, nodes)
         lacks_list = any(not node["as_of"] and not node["gone"] for node in found["nodes"])
         is_overdue = time.monotonic() - began >= (LIST_WAIT_S if lacks_list else MATCH_WAIT_S)
         if is_overdue or (found["files"] and not lacks_list):

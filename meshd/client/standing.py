@@ -18,7 +18,7 @@ from meshd.client.out_files import save_archive
 from meshd.client.upload import upload
 from meshd.host.adapters.atomic_file import fsync_path, replacing_file, unwritable_error
 from meshd.host.jobfiles.build import BuiltJob, build
-from meshd.host.jobfiles.published import HeldFile
+from meshd.host.jobfiles.published import FoundFiles, HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
@@ -45,10 +45,12 @@ def build_standing(keys: dict[str, Any], name: str, warn: Callable[[str], None])
 
     The keys are checked as those of a job with one published file, because a model needs an input.
     """
+    if keys.get("partial"):
+        raise InputError("bad-job", "a standing job takes each file by itself: remove 'partial'")
     parsed = check_job(ParsedDocument(keys | {"published": "*"}), Path.cwd(), "the job", name)
     for warning in parsed.warnings:
         warn(warning)
-    job = build(parsed, find=lambda *_: [HeldFile("", cid_of(b""), 0, "any")])
+    job = build(parsed, find=lambda *_: FoundFiles([HeldFile("", cid_of(b""), 0, "any")]))
     job.spec["shards"] = [{"command": shard["command"]} for shard in job.spec["shards"]]
     return job
 

@@ -51,6 +51,23 @@ def submit_job(
             "no-candidates" or "store-full".
     """
     body = send_files(client, job, id, progress)
+    try:
+        accepted = _submit(client, body, strict_s)
+    except InputError as error:
+        if not _rejects_warnings(error):
+            raise
+        del body["warnings"]
+        accepted = _submit(client, body, strict_s)
+    warnings = dict.fromkeys([*job.warnings, *accepted.get("warnings", ())])
+    return accepted | {"warnings": list(warnings)}
+
+
+def _rejects_warnings(error: MeshError) -> bool:
+    """Return whether an error comes from a release before 0.6.0, which stores no warnings."""
+    return error.code == "bad-request" and "unknown field `warnings`" in error.message
+
+
+def _submit(client: Client, body: dict[str, Any], strict_s: float | None) -> dict[str, Any]:
     if strict_s is not None:
         return _submit_strictly(client, body, strict_s)
     # Release 0.2.0 does not accept the names of inputs.
@@ -59,7 +76,7 @@ def submit_job(
         try:
             return dict(client.post("/v1/jobs", **request))
         except InputError as error:
-            if error.code != "bad-request":
+            if error.code != "bad-request" or _rejects_warnings(error):
                 raise
     for data in unnamed.pop("blobs"):  # release 0.1.0 does not accept embedded blobs
         client.put_blob(data)
@@ -109,7 +126,8 @@ def send_files(
             large.blobs[cid] = content
     upload(client, large, progress)
     names = {"input_names": job.input_names} if job.input_names else {}
-    return {"spec": job.spec, "id": id, "blobs": small, **names}
+    warnings = {"warnings": job.warnings} if job.warnings else {}
+    return {"spec": job.spec, "id": id, "blobs": small, **names, **warnings}
 
 
 def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> None:

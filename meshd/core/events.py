@@ -256,6 +256,8 @@ class JobSubmitted:
     """Time after which the job is withdrawn unless it is durable, or UNSET to accept it anyway."""
     user: str | UnsetType = UNSET
     """The user whose share of the mesh the job counts against, or UNSET for the node's owner."""
+    warnings: tuple[str, ...] | UnsetType = UNSET
+    """The client's warnings about the job's inputs, or UNSET if there are none."""
 
 
 @dataclass(frozen=True, slots=True)

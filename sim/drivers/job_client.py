@@ -14,7 +14,7 @@ from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobForgotten, JobRetried
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, next_attempt_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from protocols.errors import NotFound
+from protocols.errors import InputError, MeshError
 from protocols.types import JobId, NodeId
 from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
@@ -61,7 +61,9 @@ class JobClient:
         number = len(world.recorder.jobs)
         try:
             key = submit_job(world, action)
-        except (NotFound, NoRoomError) as error:  # The inputs match no file, or do not fit.
+        except InputError:
+            raise
+        except (MeshError, NoRoomError) as error:  # Inputs are missing, or do not fit.
             key = JobId(f"job-{number + 1}")
             log = JobLog(key, world.host(action.source).id, world.now, 0, action.name)
             log.refusal = (world.now, error.code)

@@ -201,6 +201,8 @@ class JobOutcome(msgspec.Struct, frozen=True):
     """Number of entries at the end of `shards` that verify or back up another."""
     stages: tuple[str, ...] = ()
     """The name of each shard's stage, if the job has several."""
+    warnings: tuple[str, ...] = ()
+    """The warnings that the job's published inputs were incomplete, or mixed several runs."""
 
     @property
     def size(self) -> int:

@@ -421,6 +421,7 @@ def _check_submit(job: Submit, prefix: str) -> None:
         ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
         ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
         ("shards", not (job.shards or job.workflow or job.published), _NO_SHARDS),
+        ("partial", job.partial and not job.published, "it needs a pattern in `published`"),
         ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
     )
     for key, is_wrong, message in mistakes:

@@ -12,14 +12,11 @@ from msgspec import UNSET
 from meshd.base.intake.key_faults import KeyFault, shape_faults
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.host.jobfiles.validate import job_faults
-from meshd.network.files.names import matches, name_fault
+from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
-from protocols.bounds import SHARDS_MAX
 from protocols.cid import cid_of
-from protocols.errors import NotFound
 from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import Cid, Instant, NodeId
-from sim.engine.host import Host
 from sim.engine.modelled_shards import (
     ROUTINE_MARK,
     TASK_HASHED_BYTES_MAX,
@@ -71,28 +68,6 @@ def stored_job(
         spec = _staged_job(submit, first, files.add(submit.model_bytes, key, "model"))
     spec = msgspec.structs.replace(spec, parts=files.parts or UNSET)
     return _with_settings(spec, submit, id_of(submit.sink), id_of)
-
-
-def published_shards(hosts: Iterable[Host], pattern: str) -> list[ShardSpec]:
-    """Return a shard for each file that matches a pattern on a running node, sorted by name.
-
-    Copies of a file on several nodes count once.
-
-    Raises:
-        NotFound: "no-such-files" if no file matches.
-        ScenarioError: If more files match than a job can have shards.
-    """
-    shards: dict[tuple[str, Cid], ShardSpec] = {}
-    for host in hosts:
-        for file in host.node.files.view() if host.node else ():
-            if matches(pattern, file.name):
-                shard = ShardSpec(file.cid, held_by=host.id, input_bytes=file.size)
-                shards.setdefault((file.name, file.cid), shard)
-    if not shards:
-        raise NotFound("no-such-files", f"no published file matches {pattern!r}")
-    if len(shards) > SHARDS_MAX:
-        raise ScenarioError(f"more than {SHARDS_MAX:,} files match {pattern!r}: narrow the pattern")
-    return [shards[key] for key in sorted(shards)]
 
 
 def workflow_of(submit: Submit) -> Workflow:

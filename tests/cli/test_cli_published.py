@@ -119,3 +119,28 @@ def test_a_watch_and_its_files_survive_a_restart(tmp_path):
         assert "[bad-folder]" in meshd("file", "watch", str(tmp_path), home=home).err
     finally:
         meshd("down", home=home)
+
+
+def test_a_removed_output_is_found_by_a_listing_at_another_sink_and_reported(mesh, carol, caplog):
+    alice = Mesh(mesh["alice"])
+    keys = {"published": "camera", "publish": "sizes", "placement": {"nodes": ["carol"]}}
+    first = alice.submit(Job(command=("wc", "-c"), sink="bob", guardians=3, **keys))
+    alice.wait(first)
+    carol.unpublish(f"sizes/{first}/shard-0000.out")
+    table = meshd("job", "result", first, home=mesh["bob"]).out.splitlines()
+    assert [row.split()[-2:] for row in table[1:3]] == [
+        ["removed", "camera/1.raw"],
+        ["carol", "camera/2.raw"],
+    ]
+
+    def run(*options: str):
+        arguments = ("--published", f"sizes/{first}", *options, "--", "cat")
+        return meshd("job", "run", *arguments, MESHD_HOME=str(mesh["alice"]))
+
+    assert "[outputs-missing]" in run().err
+    rest = run("--partial", "--json", "--id", "rest")
+    (warning,) = alice.job("rest")["warnings"]
+    assert "lacks 1 of its 3 files" in warning and rest.err.count(warning) == 1
+    assert warning in rest.out and warning in meshd("job", "show", "rest", home=mesh["alice"]).out
+    assert len(alice.run(Job(command=("cat",), published=f"sizes/{first}", partial=True))) == 2
+    assert caplog.messages.count(warning) == 1

@@ -305,6 +305,14 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A node has removed the published files of a run that was not delivered.",
             "Nothing. If the shard runs again, that run publishes its own.",
         ),
+        "outputs-missing": (
+            "A pattern names a completed job, of whose outputs some have been removed.",
+            "`meshd job retry` makes them again, and `--partial` takes those that are left.",
+        ),
+        "file-expired": (
+            "A node's retention has removed a published file.",
+            "Raise `--files-max-mb` or `--files-max-age` if such files are still needed.",
+        ),
         "being-written": (
             "A file in a watched folder has changed lately, or is open for writing.",
             "Wait. It is published when it is complete.",

@@ -382,8 +382,9 @@ def test_an_output_is_taken_once_if_an_earlier_release_has_listed_its_first_copy
     copies = {"maker": None, "second": SECOND_COPY}
     files = [file | {"node": n, "node_name": n, "copy": copy} for n, copy in copies.items()]
     found = {"files": files, "nodes": [], "nearby_only": False, "warnings": []}
-    monkeypatch.setattr(finder, "list_files", lambda *_: found)
-    (taken,) = finder.held_file_finder(None, pytest.fail)("p/**", ())
+    monkeypatch.setattr(finder, "list_files", lambda *_, **__: found)
+    (taken,), warnings = finder.held_file_finder(None)("p/**", (), False)
+    assert not warnings
     assert "maker" in repr(taken)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -15,6 +15,7 @@ from meshd.apps.files.schema import (
     FileInfo,
     FileList,
     FolderRequest,
+    JobFiles,
     ListFilesRequest,
     PatternRequest,
     PublishRequest,
@@ -25,20 +26,21 @@ from meshd.core import FileRemoved, FilesWanted
 from meshd.core.health import ProblemOccurred
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.applications.loader import Application
+from meshd.daemon.handlers.job_lookup import find_results
+from meshd.daemon.handlers.job_outputs import REFRESH_S, job_outputs, refresh_lists, survey_jobs
 from meshd.network.files.names import matches
+from meshd.network.files.pattern_check import jobs_of
+from meshd.node.output_survey import NodeFiles, known_files
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError, NotFound
 from protocols.files import PublishedFile
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 if TYPE_CHECKING:
     from meshd.apps.files.watcher import FolderWatches
 
 WATCHES_FILE = "watches.json"
 """Name of the file in the daemon's home that stores the watched folders."""
-
-REFRESH_S = 5.0
-"""Time for which a query waits for the lists of the nodes that are in contact."""
 
 NAMED_MAX = 3
 """Maximum number of nodes that one warning names."""
@@ -122,39 +124,50 @@ class FilesApi(Application):
         listings = context.node.listings.view()
         texts = filter(None, map(str.strip, request.nodes.split(",")))
         named = tuple(dict.fromkeys(context.names.find(text, listings) for text in texts))
-        await context.driver.submit(FilesWanted(named, follow=False))
-        asked = [listings[node] for node in named or listings if node in listings]
-        await context.driver.wait_until(lambda: not any(a.is_awaited for a in asked), REFRESH_S)
+        await refresh_lists(context, named)
         now = context.clock.now()
-        date_of = context.node.router.steady.mission_time
-        known = {context.me: (now, context.node.files.view())} | {
-            node: (each.as_of and date_of(each.as_of), tuple(each.table.files.values()))
-            for node, each in listings.items()
-        }
+        known = known_files(context.node, context.me, now)
         nodes = [node for node in named or sorted(known) if node in known]
-        holders = [self._holder(node, known[node][0], now) for node in nodes]
-        lists = [(holder, known[node][1]) for holder, node in zip(holders, nodes, strict=True)]
+        holders = [self._holder(node, known[node], now) for node in nodes]
+        lists = [(holder, known[node].files) for holder, node in zip(holders, nodes, strict=True)]
         fresh_ns = context.node.router.pace.stretch(round((REFRESH_S + 1) * SECOND))
-        return FileList(
+        found = FileList(
             # A million files take seconds, in which the node must go on answering its neighbours.
             files=await trio.to_thread.run_sync(_matching, pattern, lists),
             nodes=holders,
             nearby_only=not named and context.node.router.gossip_hops is not None,
             warnings=_warnings(holders, fresh_ns / SECOND),
         )
+        if request.jobs == "yes":
+            outputs = (file.name for file in found.files if file.copy)
+            jobs = await trio.to_thread.run_sync(jobs_of, outputs)
+            found.jobs = await survey_jobs(context, map(JobId, jobs), known)
+        return found
+
+    async def of_job(self, job: str) -> JobFiles:
+        """List the files that a job has published, each as present, removed, lost or unknown.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job".
+        """
+        context = self._context
+        found = await job_outputs(context, find_results(context, job)[0])
+        nodes = {node for each in found.outputs for node in (*each.holders, each.maker) if node}
+        return JobFiles(
+            found, {node: context.names.name_of(NodeId(node)) for node in sorted(nodes)}
+        )
 
     def _own_info(self, file: PublishedFile) -> FileInfo:
         return _info(self._context.me, self._context.names.name_of(self._context.me), file)
 
-    def _holder(self, node: NodeId, as_of: Instant, now: Instant) -> FileHolder:
-        listing = self._context.node.listings.view().get(node)
-        is_excluded = listing is not None and listing.is_excluded
+    def _holder(self, node: NodeId, known: NodeFiles, now: Instant) -> FileHolder:
+        as_of = known.as_of
         return FileHolder(
             node=node,
             name=self._context.names.name_of(node),
             as_of=format_time(as_of) if as_of else None,
             age_s=round(max(0, now - as_of) / SECOND, 1) if as_of else None,
-            gone=is_excluded or self._context.node.router.directory.is_gone(node),
+            gone=known.is_gone,
         )
 
     def watched(self) -> list[WatchedFolder]:
@@ -188,7 +201,7 @@ def _pattern(text: str) -> str:
 
 
 def _matching(
-    pattern: str, lists: list[tuple[FileHolder, tuple[PublishedFile, ...]]]
+    pattern: str, lists: list[tuple[FileHolder, Sequence[PublishedFile]]]
 ) -> list[FileInfo]:
     """Return the matching files of some nodes, sorted by name and then by the node's name."""
     found = [
@@ -231,6 +244,9 @@ OPERATIONS = (
     Operation("GET", "/v1/files", "List the published files of all nodes", FilesApi.all),
     Operation("POST", "/v1/files", "Publish the request body as a file", FilesApi.put, status=201),
     Operation("POST", "/v1/files/remove", "Remove published files of this node", FilesApi.remove),
+    Operation(
+        "GET", "/v1/jobs/{job}/files", "List the files that a job has published", FilesApi.of_job
+    ),
     Operation(
         "GET",
         "/v1/watches",

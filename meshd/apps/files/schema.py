@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import NonEmpty, Request
+from meshd.network.files.outputs import OutputSet
 
 
 class FileInfo(msgspec.Struct):
@@ -55,6 +56,17 @@ class FileList(msgspec.Struct):
     """Whether far nodes were left out, because the daemon is in a lattice and none was named."""
     warnings: list[str]
     """Human-readable warnings that a list is old or missing."""
+    jobs: list[OutputSet] | msgspec.UnsetType = msgspec.UNSET
+    """All outputs of each job that has made some of the files. Present only if asked for."""
+
+
+class JobFiles(msgspec.Struct):
+    """The files that a job has published, and what has become of each."""
+
+    job: OutputSet
+    """The job's outputs."""
+    node_names: dict[str, str]
+    """The name of each node that has made or holds some of them, by its id."""
 
 
 class PatternRequest(Request, frozen=True):
@@ -71,6 +83,8 @@ class ListFilesRequest(Request, frozen=True):
     """A glob pattern of names. A pattern that matches a folder selects all files under it."""
     nodes: str = ""
     """Names, sites or ids of the nodes to search, separated by commas; all nodes if empty."""
+    jobs: Literal["yes", "no"] = "no"
+    """`yes` adds the listings of the jobs that made the files, with the state of each output."""
 
 
 class PublishRequest(Request, frozen=True):

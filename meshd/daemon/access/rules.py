@@ -122,7 +122,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/jobs/{job}/logs",
         "GET /v1/usage",
     ),
-    AccessRule(_READ_OWN, "result"): ("GET /v1/jobs/{job}/result",),
+    AccessRule(_READ_OWN, "result"): ("GET /v1/jobs/{job}/result", "GET /v1/jobs/{job}/files"),
     AccessRule(_CHANGE_OWN, "result"): ("POST /v1/jobs/{job}/remove",),
     AccessRule(_READ_OWN, "service"): ("GET /v1/services", "GET /v1/services/{service}"),
     AccessRule(_CHANGE_OWN, "service"): (

@@ -11,8 +11,8 @@ from meshd.core import BlobWanted, FilesWanted, OwnerKind
 from meshd.core.ports import BlobUnreadable
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.holding import holding
 from meshd.daemon.handlers.job_lookup import user_of_job
+from meshd.daemon.holding import holding
 from meshd.network.files.outputs import OutputSet
 from meshd.node.output_survey import (
     JobEvidence,

@@ -240,6 +240,7 @@ class JobsApi(JobResults):
             input_names=tuple(request.input_names) or UNSET,
             given_id=job if request.id else UNSET,
             strict_ns=strict_ns or UNSET,
+            warnings=request.warnings or UNSET,
         )
 
     def _submitted(self, view: JobView, warnings: list[str], *, existing: bool) -> SubmittedJob:
@@ -247,10 +248,10 @@ class JobsApi(JobResults):
         summary = self._summary(view)
         if summary.wait and summary.wait.after_deadline:
             warnings = [*warnings, f"the job {summary.wait.message}"]
+        summary.warnings += warnings + durability_warnings(view, durability)
         return SubmittedJob(
             **asdict(summary),
             existing=existing,
-            warnings=warnings + durability_warnings(view, durability),
             disks=durability.disks,
             guardians_wanted=durability.wanted,
             durable=durability.is_safe,
@@ -266,7 +267,9 @@ class JobsApi(JobResults):
                 this operator's, or an error of `submit`.
         """
         view, waits = await retry_job(self._context, job)
-        return RetriedJob(**asdict(self._summary(view)), warnings=waits)
+        summary = self._summary(view)
+        summary.warnings += waits
+        return RetriedJob(**asdict(summary))
 
     async def cancel(self, job: str) -> JobSummary:
         """Cancel a running job and return its summary.
@@ -504,6 +507,7 @@ class JobsApi(JobResults):
             wait=wait,
             led_by=self._other_leader(view) if is_running else None,
             cancelled_by=describe_requester(self._context, by) if by else None,
+            warnings=list(row.warnings or ()),
         )
 
     def _running(self, view: JobView) -> int:

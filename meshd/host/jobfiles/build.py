@@ -43,6 +43,8 @@ class BuiltJob(NamedTuple):
     blobs: BlobSet
     input_names: tuple[str, ...] = ()
     """The name of each shard's input file, or "" if it has none. Empty if no shard has one."""
+    warnings: tuple[str, ...] = ()
+    """The warnings about the job's published inputs, which are stored with it."""
 
 
 def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None) -> BuiltJob:
@@ -57,7 +59,7 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
         InputError: If an input or the model cannot be split, or "bad-job" if a daemon would reject
             the specification.
     """
-    job, held = find_published(parsed.job, find)
+    job, held, warnings = find_published(parsed.job, find)
     folder = parsed.folder
     blobs = BlobSet()
     if stages > 1:
@@ -84,7 +86,7 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
         faults = [str(error)]
     if faults:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
-    return BuiltJob(spec, blobs, _input_names(job, spec["shards"], held))
+    return BuiltJob(spec, blobs, _input_names(job, spec["shards"], held), warnings)
 
 
 def _input_names(

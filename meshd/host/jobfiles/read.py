@@ -263,6 +263,8 @@ def _published_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if not work.published:
         if work.published_on:
             yield "published_on", "'published_on' needs a pattern in 'published'"
+        if work.partial:
+            yield "partial", "'partial' needs a pattern in 'published'"
         return
     if fault := name_fault(work.published.rstrip("/")):
         yield "published", f"published: {work.published!r} is not a valid pattern: {fault}"

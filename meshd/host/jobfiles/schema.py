@@ -104,6 +104,8 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """A pattern of published files, instead of `input`. Each match is the input of one shard."""
     published_on: tuple[Annotated[str, Meta(min_length=1, max_length=128)], ...] = ()
     """Names or ids of the only nodes whose files `published` matches. If empty, any node's do."""
+    partial: bool = False
+    """Whether the job runs although files that `published` would match are removed or lost."""
     range: tuple[int, int] | None = None
     """A half-open range of integers to divide among the shards, instead of an input file.
 

@@ -10,6 +10,9 @@ import msgspec
 OutputState: TypeAlias = Literal["present", "removed", "lost", "unknown"]
 """What has become of an output. `PublishedOutput.state` explains the values."""
 
+SOURCE_MARK = " <- "
+"""The text between the name of an output and its source name, in the label of an input."""
+
 _OUTPUT_NAME = re.compile(r"(.+?)/([^/]+)/shard-([0-9]{4,5})(?:\.out|\.npz|/(.+))", re.DOTALL)
 """Pattern of an output's name: the prefix, the job, the shard, and any path below `out/`."""
 
@@ -38,8 +41,8 @@ class PublishedOutput(msgspec.Struct, frozen=True, gc=False):
     `out/`. It is empty if the shard descends from no input, or from several.
     """
     role: str
-    """An opaque key that the corresponding output of another run over inputs of the same names has
-    too. It is empty if this node does not have the job's record.
+    """A key of the shard, a slash, and the path below `out/`. It is the same in another run over
+    inputs of the same names, and empty if this node does not have the job's record.
     """
     input: str | None
     """Content id of the shard's own input; null if it has none, or if that is not known."""
@@ -76,6 +79,11 @@ class OutputName(NamedTuple):
     shard: int
     path: str
     """The file's path below `out/`, or "" for the shard's standard output."""
+
+
+def input_label(node_name: str, name: str, source: str) -> str:
+    """Return the label of a published input, which carries its source name to the next job."""
+    return f"{node_name.replace(':', '-')}:{name}{SOURCE_MARK if source else ''}{source}"
 
 
 def parse_output_name(name: str) -> OutputName | None:

@@ -83,6 +83,7 @@ def next_attempt(
         long_id=view.row.long_id,
         user=view.row.user,
         owner=view.row.owner,
+        warnings=view.row.warnings,
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")

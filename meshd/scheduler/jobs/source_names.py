@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+from meshd.network.files.outputs import SOURCE_MARK
 from meshd.scheduler.jobs.states import JobRow
 from protocols.jobspec import JobSpec
 
@@ -62,6 +63,9 @@ def _sources(spec: JobSpec, labels: tuple[str, ...]) -> list[str]:
 
 def _held_source(label: str) -> str:
     """Return the source name in the label of a published input."""
+    made, mark, source = label.partition(SOURCE_MARK)
+    if mark and ("/shard-" in made or made.startswith("...")):  # A long label loses its start.
+        return source
     name = label.split(":", 1)[-1]
     output = _OUTPUT.fullmatch(name)
     return output["path"] or "" if output else name

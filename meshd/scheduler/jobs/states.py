@@ -103,7 +103,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 8
+    optional_items = 9
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -135,6 +135,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The operator to which the job belongs (see `ownership`), or None if none was recorded."""
     cancelled_by: Requester | None = None
     """The party that has cancelled the job, or None if no user is known to have done so."""
+    warnings: tuple[str, ...] | None = None
+    """The client's warnings about the job's inputs, or None if there were none."""
 
     @property
     def is_restored(self) -> bool:

@@ -108,6 +108,8 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     """A file in WfFormat 1.5 next to the scenario, whose tasks become the job's shards."""
     published: Annotated[str, Meta(min_length=1, max_length=200)] | UnsetType = UNSET
     """A pattern of published files. The first stage has one shard for each file that matches."""
+    partial: bool | UnsetType = UNSET
+    """Whether the job runs although outputs that `published` would match are removed or lost."""
     user: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
     """The user whose fair share the job counts against. By default it is the node's owner."""
     cores: Annotated[int, Meta(ge=1, le=1_024)] | UnsetType = UNSET

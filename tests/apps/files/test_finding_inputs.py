@@ -20,9 +20,9 @@ def find(*nodes: str, gone: str = "", nearby_only: bool = False) -> tuple[list[s
         "nearby_only": nearby_only,
         "warnings": ["a list is old"],
     }
-    warnings: list[str] = []
-    finder = held_file_finder(SimpleNamespace(get=lambda path: answer), warnings.append)
-    return [file.node for file in finder("x", nodes)], warnings
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer))
+    files, warnings = finder("x", nodes, False)
+    return [file.node for file in files], warnings
 
 
 def test_the_files_of_a_node_that_is_gone_are_left_out_with_a_warning():
@@ -60,7 +60,7 @@ def find_during_gossip(monkeypatch, known_s: float, listed_s: float) -> list[str
             "warnings": [],
         }
 
-    return [file.node for file in held_file_finder(SimpleNamespace(get=get), print)("x", ())]
+    return [file.node for file in held_file_finder(SimpleNamespace(get=get))("x", (), False).files]
 
 
 def test_a_job_finds_the_first_file_of_a_node_that_has_only_just_linked(monkeypatch):
@@ -82,8 +82,10 @@ def find_output(gone: str) -> list[str]:
         "nearby_only": False,
         "warnings": [],
     }
-    finder = held_file_finder(SimpleNamespace(get=lambda path: answer), pytest.fail)
-    return [file.node for file in finder("x", ())]
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer))
+    files, warnings = finder("x", (), False)
+    assert not warnings
+    return [file.node for file in files]
 
 
 def test_an_output_with_two_copies_is_taken_once_from_a_holder_that_is_left():

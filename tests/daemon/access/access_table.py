@@ -110,6 +110,7 @@ _REQUESTS = {
         "GET /v1/jobs/{job}",
         "GET /v1/jobs/{job}/explain",
         "GET /v1/jobs/{job}/result",
+        "GET /v1/jobs/{job}/files",
         "GET /v1/jobs/{job}/receipt",
         "GET /v1/jobs/{job}/events",
         "GET /v1/jobs/{job}/logs",

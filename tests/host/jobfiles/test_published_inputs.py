@@ -9,7 +9,7 @@ import pytest
 from meshd.base.intake.documents import ParsedDocument
 from meshd.host.jobfiles import published
 from meshd.host.jobfiles.build import BuiltJob, build
-from meshd.host.jobfiles.published import HeldFile
+from meshd.host.jobfiles.published import FoundFiles, HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
 from protocols.errors import InputError
@@ -20,7 +20,9 @@ FILTER = {"command": ["cat"], "published": "camera/*"}
 
 
 def built(keys: dict) -> BuiltJob:
-    return build(check_job(ParsedDocument(keys), Path(), "the job", "job"), find=lambda *_: FILES)
+    return build(
+        check_job(ParsedDocument(keys), Path(), "the job", "job"), find=lambda *_: FoundFiles(FILES)
+    )
 
 
 def test_each_match_is_a_shard_weighted_by_its_size_and_nothing_is_uploaded():
@@ -45,6 +47,7 @@ def test_each_match_is_a_shard_weighted_by_its_size_and_nothing_is_uploaded():
         (FILTER | {"input_bytes": 400}, "only to local files"),
         (FILTER | {"published": "/data/*"}, "not a valid pattern"),
         ({"command": ["cat"], "published_on": ["sat"]}, "needs a pattern"),
+        ({"command": ["cat"], "partial": True}, "'partial' needs a pattern"),
         (
             {"stages": {"a": FILTER, "b": {"command": ["cat"], "after": ["a"], "shards": 1}}},
             "with the files that match now",
@@ -60,3 +63,10 @@ def test_more_matches_than_a_job_has_shards_are_refused(monkeypatch):
     monkeypatch.setattr(published, "SHARDS_MAX", 1)
     with pytest.raises(InputError, match="narrower pattern"):
         built(FILTER)
+
+
+def test_warnings_are_cut_to_what_a_job_can_store():
+    found = FoundFiles(FILES, [f"{n} " * 1_000 for n in range(published.WARNINGS_MAX + 1)])
+    job = build(check_job(ParsedDocument(FILTER), Path(), "the job", "job"), find=lambda *_: found)
+    assert len(job.warnings) == published.WARNINGS_MAX and "2 more warnings" in job.warnings[-1]
+    assert len(job.warnings[0]) == published.WARNING_CHARS_MAX

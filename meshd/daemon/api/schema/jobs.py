@@ -11,7 +11,13 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import FollowRequest, JsonObject, Request
-from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, TEXT_MAX
+from protocols.bounds import (
+    BLOB_BYTES_MAX,
+    PUSHED_BYTES_MAX,
+    TEXT_MAX,
+    WARNING_CHARS_MAX,
+    WARNINGS_MAX,
+)
 
 STRICT_S_MAX = 3_600
 """Maximum time, in seconds, for which a strict submission waits for the job's guardians."""
@@ -40,6 +46,11 @@ class SubmitJobRequest(Request, frozen=True):
     """Makes the submission strict: no shard runs until the job is durable, and it is withdrawn if
     that takes longer than this. If null, the job is accepted with the guardians that it has.
     """
+    warnings: Annotated[
+        tuple[Annotated[str, Meta(max_length=WARNING_CHARS_MAX)], ...],
+        Meta(max_length=WARNINGS_MAX),
+    ] = ()
+    """The client's warnings about the job's inputs, which are stored with the job."""
 
 
 class PlanJobRequest(SubmitJobRequest, frozen=True):
@@ -205,6 +216,8 @@ class JobSummary(msgspec.Struct):
     """The party that has cancelled the job; null if no user has, or if a node of release 0.5.0 or
     earlier led the job then.
     """
+    warnings: list[str]
+    """Human-readable warnings that the job's inputs were incomplete, or mixed several runs."""
 
 
 class RetriedJob(JobSummary):

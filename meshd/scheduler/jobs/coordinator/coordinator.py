@@ -257,7 +257,7 @@ class JobCoordinator:
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
         row = replace(row, user=event.user or None, ahead_ns=self.store.steady.ahead_ns or None)
-        row = replace(row, owner=self._ownership.owner(self._me))
+        row = replace(row, owner=self._ownership.owner(self._me), warnings=event.warnings or None)
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
         job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)

@@ -1,0 +1,108 @@
+"""Finds the inputs of a simulated job with `published`, and checks them as a real client does.
+
+The simulated user sees the files and the jobs of every running node at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from msgspec import UNSET
+
+from meshd.base.names import some_names
+from meshd.core import JobSubmitted
+from meshd.network.files.names import matches
+from meshd.network.files.outputs import OutputSet, input_label
+from meshd.network.files.pattern_check import MatchedFile, check_pattern, jobs_of
+from meshd.node.output_survey import NodeFiles, OutputSurvey, job_evidence, known_files
+from meshd.orbits.sky.timescale import format_time
+from protocols.bounds import SHARDS_MAX
+from protocols.errors import NotFound
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import Cid, Instant, JobId, NodeId
+from sim.engine.host import Host
+from sim.scenario.actions import Submit
+from sim.scenario.errors import ScenarioError
+
+_ALWAYS: Instant = 1 << 62
+"""The `as_of` of a running node's own list, which is up to date whatever any clock shows."""
+
+
+class PatternInputs(NamedTuple):
+    """The shards for the files that a pattern matches, their labels, and the warnings."""
+
+    shards: Sequence[ShardSpec] = ()
+    labels: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    def added_to(self, event: JobSubmitted, spec: JobSpec) -> JobSubmitted:
+        """Return the submission of a job on these files, with their labels and the warnings."""
+        if not self.labels:
+            return event
+        names = self.labels + ("",) * (len(spec.shards) - len(self.labels))
+        return replace(event, input_names=names, warnings=self.warnings or UNSET)
+
+
+def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> PatternInputs:
+    """Return a shard for each file that matches a job's pattern on a running node, sorted by name.
+
+    Copies of a file on several nodes count once. A job without a pattern gets no shards.
+
+    Raises:
+        MeshError: "no-such-files" if no file matches, or as `check_pattern` does.
+        ScenarioError: If more files match than a job can have shards.
+    """
+    if not (pattern := asked.published):
+        return PatternInputs()
+    lists = _lists(hosts, asked.source, now)
+    listed = [
+        MatchedFile(f.name, f.cid, f.size, host.id, host.name, f.copy, format_time(f.date), is_gone)
+        for host in hosts
+        for is_gone in [lists[host.id].is_gone]
+        for f in lists[host.id].files
+        if matches(pattern, f.name)
+    ]
+    survey = OutputSurvey.from_lists(lists)
+    makers = jobs_of(file.name for file in listed if file.copy)
+    jobs = [_outputs(hosts, survey, JobId(job), now) for job in makers]
+    taken, warnings = check_pattern(pattern, listed, jobs, partial=bool(asked.partial))
+    files = sorted({(file.name, file.cid): file for file in reversed(taken)}.values())
+    if not files:
+        raise NotFound("no-such-files", f"no published file matches {pattern!r}")
+    if len(files) > SHARDS_MAX:
+        raise ScenarioError(f"more than {SHARDS_MAX:,} files match {pattern!r}: narrow the pattern")
+    if down := [host.name for host in hosts if host.node is None]:
+        warnings.append(f"the job leaves out any files of nodes that are down: {some_names(down)}")
+    return PatternInputs(
+        [ShardSpec(Cid(f.cid), held_by=NodeId(f.node), input_bytes=f.size) for f in files],
+        tuple(input_label(file.node_name, file.name, file.source) for file in files),
+        tuple(warnings),
+    )
+
+
+def _lists(hosts: Collection[Host], source: str, now: Instant) -> dict[NodeId, NodeFiles]:
+    """Return the files of each running node, and the source's last list of each that is gone."""
+    home = next(host for host in hosts if host.name == source)
+    known = known_files(home.node, home.id, now) if home.node else {}
+    lists = {}
+    for host in hosts:
+        if host.node is not None:
+            lists[host.id] = NodeFiles(host.node.files.view(), _ALWAYS, False)
+        elif home.node is not None and home.node.router.directory.is_gone(host.id):
+            lists[host.id] = known.get(host.id, NodeFiles((), 0, True))
+        else:
+            lists[host.id] = NodeFiles((), 0, False)
+    return lists
+
+
+def _outputs(hosts: Collection[Host], survey: OutputSurvey, job: JobId, now: Instant) -> OutputSet:
+    """Return the outputs of a job, according to the running node that knows most about it."""
+
+    def read(cid: Cid) -> bytes | None:
+        return next((h.blobs.get(cid) for h in hosts if h.node and h.blobs.size(cid)), None)
+
+    known = (job_evidence(host.node, job, survey.lists, now) for host in hosts if host.node)
+    best = max(known, key=lambda each: (each.view is not None, len(each.deliveries)))
+    return survey.outputs_of(best, read)
