@@ -175,3 +175,12 @@ def test_the_oldest_names_are_forgotten_at_the_limit(tmp_path, monkeypatch) -> N
     for user in "abc":
         known.learn_name(user, user.upper())
     assert list(map(known.name_of, "abc")) == [None, "B", "C"]
+
+
+async def test_the_list_of_files_shows_a_user_only_the_listings_of_their_own_jobs(fast_group):
+    shared = await SharedDaemon(fast_group).start()
+    alice, bob = shared.token("work"), shared.token("work")
+    await complete(shared, alice, "job-a", publish="p")
+    for token, shown in ((alice, ("completed", 1)), (bob, ("unknown", 0))):
+        (job,) = (await shared.ask(token, "GET", "/files?jobs=yes")).json()["jobs"]
+        assert (job["status"], len(job["outputs"])) == shown
