@@ -28,6 +28,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.handlers import regions
 from meshd.daemon.operations import OPERATIONS
+from meshd.network.files import outputs
 from meshd.queries import region_capacity
 from meshd.queries.scene import schema as scene_schema
 from tests.docs.markdown_tables import anchor, code, field_docs, page, table
@@ -45,6 +46,7 @@ RECORDS = (
     | vars(serving_schema)
     | vars(tunnel_schema)
     | vars(file_schema)
+    | vars(outputs)
     | vars(certificates)
     | vars(disk)
     | vars(health)

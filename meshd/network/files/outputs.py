@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple, TypeAlias
 import msgspec
 
 OutputState: TypeAlias = Literal["present", "removed", "lost", "unknown"]
-"""What has become of an output. `PublishedOutput.state` explains the values."""
+"""The state of an output. `PublishedOutput.state` explains the values."""
 
 SOURCE_MARK = " <- "
 """The text between the name of an output and its source name, in the label of an input."""
