@@ -118,7 +118,7 @@ V6 = "v6"
 FOLLOWING = "job.outputs_of"
 """Feature of a node that can guard a job that follows another. Its shards do not need it."""
 
-V6_FEATURES = frozenset({FOLLOWING, "job.reuse"})
+V6_FEATURES = frozenset({FOLLOWING, "job.gathered", "job.reuse"})
 """The features of the job fields that release 0.6.0 added, for which `V6` stands."""
 
 FILES = "files"
@@ -249,12 +249,17 @@ def best_first(accelerators: Iterable[str]) -> list[str]:
 
 
 def features_of(spec: JobSpec) -> frozenset[str]:
-    """Return the features that a node needs in order to replicate this job or run its shards."""
+    """Return the features that a node needs in order to run this job's shards."""
     if "features" not in spec.cache:
         names = {f"job.{name}" for name in _added_keys(spec)}
         spec.cache["features"] = frozenset(names | {LONG_RUNS} if _is_long(spec) else names)
     features: frozenset[str] = spec.cache["features"]
     return features
+
+
+def guardian_features(spec: JobSpec) -> frozenset[str]:
+    """Return the features that a node needs in order to replicate this job."""
+    return features_of(spec) | {FOLLOWING} if spec.outputs_of else features_of(spec)
 
 
 def _is_long(spec: JobSpec) -> bool:
@@ -278,4 +283,5 @@ def _added_keys(spec: JobSpec) -> set[str]:
     for name in _added_fields(type(spec.shards[0])):
         if set(map(attrgetter(name), spec.shards)) != {msgspec.UNSET}:
             used.add(name)
-    return used - {"reserved_mb"}  # It travels beside the job: see `protocols.reservations`.
+    # The first travels beside the job (`protocols.reservations`), and no offer has the others.
+    return used - {"reserved_mb", "outputs_of", "gathered"}

@@ -23,6 +23,7 @@ from protocols.bounds import (
     WORK_S_MAX,
     Cid_,
     Count,
+    Job_,
     Name,
     Nanoseconds,
     Node_,
@@ -233,6 +234,14 @@ class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     network: Network | UnsetType = UNSET
 
 
+class GatheredFile(msgspec.Struct, frozen=True, array_like=True):
+    """The description of a published output that is one of a shard's `more_inputs`."""
+
+    name: Annotated[str, Meta(max_length=255)]
+    size: Count
+    holder: Node_
+
+
 class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The specification of one shard of a job: its input, arguments, stage and dependencies."""
 
@@ -262,6 +271,43 @@ class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     expected_bytes: Count | UnsetType = UNSET
     """The expected size of this shard's output, if it differs from its stage's `output_bytes`."""
+    gathered: Annotated[tuple[GatheredFile, ...], Meta(max_length=INPUTS_MAX)] | UnsetType = UNSET
+    """The file that each of `more_inputs` is, if those are a predecessor's published outputs.
+
+    Only a coordinator sets it. Such inputs stay on their holders, like one with `held_by`.
+    """
+
+    @property
+    def gathered_inputs(self) -> list[tuple[Cid, GatheredFile]]:
+        """The CID and the description of each output of a predecessor in `more_inputs`."""
+        return list(zip(self.more_inputs or (), self.gathered or (), strict=False))
+
+
+StageNumber: TypeAlias = Annotated[int, Meta(ge=0, le=STAGES_MAX)]
+"""The number of a stage, as in `ShardSpec.stage`."""
+
+
+class OutputsOf(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The predecessor of a job, whose published outputs become the inputs of one stage.
+
+    That stage and those in `paired` are submitted with one shard each, which is repeated for every
+    output. `{shard}` and `{shards}` in their commands are replaced then.
+    """
+
+    job: Job_
+    """The predecessor's id, which the daemon replaces with its identity."""
+    pattern: Annotated[str, Meta(max_length=255)] = ""
+    """A pattern that an output's name or its path below `out/` must match, or "" for all."""
+    stage: StageNumber = 0
+    """The stage whose shards read the outputs."""
+    paired: Annotated[tuple[StageNumber, ...], Meta(max_length=STAGES_MAX)] = ()
+    """The later stages that also have one shard for each output."""
+    gathers: bool = False
+    """Whether the stage keeps its one shard, which reads all outputs. Nothing is repeated then."""
+
+    def repeats(self, shard: ShardSpec) -> bool:
+        """Return whether a submitted shard stands for one shard for each output."""
+        return not self.gathers and shard.stage in (self.stage, *self.paired)
 
 
 OUTLINE_CHARS_MAX = 24_000
@@ -420,6 +466,8 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True
 
     By default models and WebAssembly modules get one, and commands do not.
     """
+    outputs_of: OutputsOf | UnsetType = UNSET
+    """The job for whose success this one waits. `deadline_s` then counts from that moment."""
 
     @cached_property
     def cache(self) -> dict[str, Any]:
@@ -462,7 +510,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True
         cids += [file.cid for work in works for file in work.files]
         cids += [cid for work in works for cid in image_cids(work.image or {})]
         cids += [shard.input for shard in self.shards if shard.input and not shard.held_by]
-        cids += [cid for shard in self.shards for cid in shard.more_inputs or ()]
+        cids += [c for shard in self.shards if not shard.gathered for c in shard.more_inputs or ()]
         return cids + part_cids(self.parts or {}) + wheel_cids(self.environments or {})
 
     def parts_of(self, cids: Iterable[Cid | None]) -> Parts:

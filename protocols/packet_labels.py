@@ -32,6 +32,7 @@ class PacketLabel(StrEnum):
     PARCELS = "k"
     PEER_LOOKUPS = "w"
     POSTED_LETTERS = "p"
+    PREDECESSORS = "pw"
     PRESENCE_LOOKUPS = "e"
     PUBLICATIONS = "P"
     PUBLISH_REPLIES = "pj"

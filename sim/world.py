@@ -116,7 +116,7 @@ from sim.outcomes.recorder import (
 )
 from sim.scenario.actions import Submit
 from sim.scenario.published_inputs import PatternInputs, published_inputs
-from sim.scenario.workload import stored_job
+from sim.scenario.workload import as_follower, stored_job
 from sim.world_options import WorldOptions as WorldOptions
 
 PACKET_LIFETIME_NS = 60 * SECOND
@@ -679,6 +679,8 @@ class World(Simulator):
             job = scheduler.coordinator.store.jobs.get(effect.job)
             if job and not job.has_ended and (booking := job.watches[effect.shard].booking):
                 log.expected[len(log.steps)] = booking.arrives_at
+        if log is not None and effect.what == "started" and (view := scheduler.find(effect.job)):
+            log.shards = view.size
         recorder.record_report(log, effect, self.now)
 
     def serve(self, name: str, service: str, turn: JobSpec, program: Content, *rhythm: int) -> None:
@@ -781,5 +783,8 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     files = inputs.shards
     spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id, files)
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
+    if asked.outputs_of:
+        names = {log.job: log.name for log in world.recorder.jobs.values()}
+        spec = as_follower(spec, asked, world.host(asked.source), names)
     strict_ns = parse_duration(asked.strict) if asked.strict else 0
     return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "", inputs)

@@ -255,6 +255,8 @@ def validate(file: File, split: Split = 1, json: Json = False) -> None:
     spec = msgspec.convert(build_job(parsed, split, lambda *_: FoundFiles([example])).spec, JobSpec)
     if any(shard.held_by for shard in spec.shards):
         print_status("the shards are counted as if each 'published' pattern matched one file")
+    if spec.outputs_of:
+        print_status(f"the shards are counted as if {spec.outputs_of.job} had one output")
     stages = Counter(spec.stage_name(shard) for shard in spec.shards)
     if json:
         print_json(
@@ -405,6 +407,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *([("waits for", wait)] if wait else []),
+            *([("follows", answer["outputs_of"])] if answer.get("outputs_of") else []),
             *([("cancelled by", by["description"])] if by else []),
             *([("user", user)] if user else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),

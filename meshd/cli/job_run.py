@@ -61,6 +61,21 @@ Published = Annotated[
         "input. See meshd file ls.",
     ),
 ]
+Predecessor = Annotated[
+    str | None,
+    typer.Option(
+        "--outputs-of",
+        metavar="JOB",
+        help="Wait until this job has completed, and run one shard for each file that it has "
+        "published. --published narrows them. The deadline starts when the wait ends.",
+    ),
+]
+Gather = Annotated[
+    bool,
+    typer.Option(
+        "--gather", help="With --outputs-of, run one shard that reads all outputs, as for a sum."
+    ),
+]
 PublishedOn = Annotated[
     Texts,
     typer.Option(
@@ -89,6 +104,8 @@ def run(
     published: Published = None,
     published_on: PublishedOn = None,
     partial: PartialInputs = False,
+    outputs_of: Predecessor = None,
+    gather: Gather = False,
     job: JobOptions,
     strict: Strict = False,
     strict_timeout: StrictTimeout = None,
@@ -107,6 +124,7 @@ def run(
     keys |= program_keys(command, container.image, shard.file) | container.to_keys()
     keys = _with_published(keys, published, published_on, job.stdin)
     keys |= {"partial": True} if partial else {}
+    keys = _with_predecessor(keys, outputs_of, stdin=job.stdin, gather=gather)
     submission = Submission.from_options(job.name, strict, strict_timeout)
     run_job(Client(home), keys, submission, stdin=job.stdin, json=json)
 
@@ -119,6 +137,20 @@ def _with_published(
         raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
     kept = {key: value for key, value in keys.items() if not (pattern and key == "shards")}
     return kept | {"published": pattern or "", "published_on": nodes or []}
+
+
+def _with_predecessor(
+    keys: dict[str, Any], job: str | None, *, stdin: bool, gather: bool
+) -> dict[str, Any]:
+    """Return the keys of a job file with the option that takes another job's outputs as inputs."""
+    if job is None and gather:
+        raise InputError("usage", "--gather needs --outputs-of")
+    if job is None:
+        return keys
+    if stdin or keys.get("shards", 1) != 1 or not job:
+        raise InputError("usage", "--outputs-of needs a job, and replaces --stdin and --shards")
+    kept = {key: value for key, value in keys.items() if key != "shards"}
+    return kept | {"outputs_of": job, "takes": "all" if gather else "each"}
 
 
 def run_job(
@@ -214,7 +246,8 @@ def _submit(
     if "input" in keys:
         built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
     # The result of a job that publishes is the listing of its files, not what the program prints.
-    prints_result = len(built.spec["shards"]) == 1 and not keys.get("publish")
+    is_single = len(built.spec["shards"]) == 1 and "outputs_of" not in keys
+    prints_result = is_single and not keys.get("publish")
     if prints_result and all(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):

@@ -56,7 +56,7 @@ main(__loader__.get_data("function.pickle"))
 
 _REPLACED_KEYS = (
     *("kind", "wasm", "model", "command", "image", "stages"),
-    *("input", "inputs", "published", "range", "split"),
+    *("input", "inputs", "published", "outputs_of", "range", "split"),
 )
 """The keys of a job whose place `function` and `items` take."""
 

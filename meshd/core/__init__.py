@@ -92,6 +92,7 @@ from meshd.core.files import (
     FilesWanted,
     OriginalsChanged,
 )
+from meshd.core.following import BlobLoaded, LoadBlob, OutputsResolved
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
 from meshd.core.holds import OwnerKind as OwnerKind
@@ -179,6 +180,8 @@ Event: TypeAlias = (
     | ShardLogged
     | ShardCheckpointed
     | BlobOpened
+    | BlobLoaded
+    | OutputsResolved
     | PieceWritten
     | BlobKept
     | BlobsHeld
@@ -215,6 +218,8 @@ Effect: TypeAlias = (
     | OpenBlob
     | CloseBlob
     | ReadBlob
+    | LoadBlob
+    | OutputsResolved
     | WriteBlob
     | ReleaseBlob
     | RunReleased

@@ -49,6 +49,8 @@ class OwnerKind(StrEnum):
     """The program and inputs of a child job that this node hosts."""
     RECOVERY = "recovered-job"
     """The blobs of a job about which a restored node is asking the others."""
+    LISTING = "listing"
+    """The listings of a predecessor's outputs that a following job is reading."""
     OUTPUTS = "outputs"
     """The files that a run has made for publication, or their arriving second copies."""
     STAGED = "staged-outputs"

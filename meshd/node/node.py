@@ -81,6 +81,7 @@ from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.predecessors import Predecessors
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery import JobRecovery
@@ -293,6 +294,7 @@ class Node:
         )
         self.publications = Publications(me, self.router, self.scheduler, self.files)
         self.recovery = JobRecovery(me, self.router, self.scheduler, self.blobs.pins)
+        self.predecessors = Predecessors(me, self.router, self.scheduler, self.files, self.listings)
         self.health = Health(
             self.router,
             self.trust,
@@ -358,6 +360,7 @@ class Node:
             self.renewals,
             self.health,
             self.recovery,
+            self.predecessors,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -372,6 +375,7 @@ class Node:
             (Part.RENEWALS, self.renewals.retries),
             (Part.RECOVERY, self.recovery.questions),
             (Part.RECOVERY, self.recovery.polls),
+            (Part.PREDECESSORS, self.predecessors.polls),
         )
 
     def _is_neighbour(self, node: NodeId) -> bool:
@@ -561,6 +565,9 @@ class Node:
         parts = 1 << Part.SERVICES if report.job in self.services.turns else 0
         if self.standing_member.follows(report):
             parts |= 1 << Part.STANDING_MEMBER
+        is_waiting = report.job in self.scheduler.coordinator.store.followers
+        if report.shard is None and (is_waiting or report.job in self.predecessors.watched):
+            parts |= 1 << Part.PREDECESSORS
         return parts
 
     def _holders_of(self, cid: Cid) -> int:

@@ -15,6 +15,7 @@ from meshd.core import (
     BlobDamaged,
     BlobFailed,
     BlobKept,
+    BlobLoaded,
     BlobOpened,
     BlobPushed,
     BlobRejected,
@@ -53,6 +54,7 @@ from meshd.core import (
     NodeLocated,
     OriginalsChanged,
     OutagesChanged,
+    OutputsResolved,
     OwnerKind,
     PassMissed,
     PathFound,
@@ -150,7 +152,8 @@ class Part(IntEnum):
     RENEWALS = 19
     HEALTH = 20
     RECOVERY = 21
-    ROLL_CALLS = 22
+    PREDECESSORS = 22
+    ROLL_CALLS = 23
     """This machine comes last, because only some nodes have it."""
 
 
@@ -314,7 +317,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     JOB_PORT: (Part.SCHEDULER,),
     CHILD_PORT: (Part.SCHEDULER,),
     GUARD_PORT: (Part.SCHEDULER, Part.RECOVERY),
-    RECOVERY_PORT: (Part.RECOVERY,),
+    RECOVERY_PORT: (Part.RECOVERY, Part.PREDECESSORS),
     ORDER_PORT: (Part.STANDING_MEMBER,),
     OUTCOME_PORT: (Part.STANDING,),
     RENEWAL_PORT: (Part.RENEWALS,),
@@ -328,6 +331,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     LetterTaken: (Part.LETTERS,),
     # Blobs. `OWNERS_ONLY` narrows the last three.
     BlobOpened: (Part.BLOBS,),
+    BlobLoaded: (Part.PREDECESSORS,),
     PieceWritten: (Part.BLOBS,),
     BlobRejected: (Part.BLOBS,),
     BlobKept: (Part.BLOBS,),
@@ -344,8 +348,16 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.FILES,
         Part.STANDING,
         Part.STANDING_MEMBER,
+        Part.PREDECESSORS,
     ),
-    BlobFailed: (Part.SCHEDULER, Part.SKY, Part.PUBLICATIONS, Part.STANDING, Part.STANDING_MEMBER),
+    BlobFailed: (
+        Part.SCHEDULER,
+        Part.SKY,
+        Part.PUBLICATIONS,
+        Part.STANDING,
+        Part.STANDING_MEMBER,
+        Part.PREDECESSORS,
+    ),
     BlobDamaged: (
         Part.BLOBS,
         Part.SCHEDULER,
@@ -366,7 +378,9 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     JobCancelled: (Part.SCHEDULER,),
     JobForgotten: (Part.SCHEDULER, Part.RECOVERY),
     JobRetried: (Part.SCHEDULER, Part.RECOVERY),
-    ReportJob: (Part.SERVICES, Part.STANDING_MEMBER),  # Each gets only the jobs that it follows.
+    # Each of these gets only the reports on the jobs that it follows.
+    ReportJob: (Part.SERVICES, Part.STANDING_MEMBER, Part.PREDECESSORS),
+    OutputsResolved: (Part.SCHEDULER,),
     ShardFinished: (Part.BLOBS, Part.PUBLICATIONS, Part.SCHEDULER),
     ShardCheckpointed: (Part.BLOBS, Part.SCHEDULER),
     ShardLogged: (Part.SCHEDULER,),
@@ -400,6 +414,7 @@ HOLDERS: dict[OwnerKind, int] = {
     OwnerKind.STANDING_JOB: mask_of(Part.STANDING),
     OwnerKind.STANDING_RESULT: mask_of(Part.STANDING),
     OwnerKind.OUTPUTS: mask_of(Part.PUBLICATIONS),
+    OwnerKind.LISTING: mask_of(Part.PREDECESSORS),
     OwnerKind.SKY: mask_of(Part.SKY),
     OwnerKind.JOB: mask_of(Part.SCHEDULER),
     OwnerKind.CHECKPOINT: mask_of(Part.SCHEDULER),
@@ -416,8 +431,8 @@ _USERS_OF_FILES = (Part.FILES, Part.STANDING, Part.STANDING_MEMBER, Part.PUBLICA
 OWNERS_ONLY: dict[Topic, int] = {
     # Placement needs the size of an upload before any job holds it, and the sky does not hold a
     # missing blob between two fetches.
-    BlobStored: mask_of(*_USERS_OF_FILES),
-    BlobFailed: mask_of(*_USERS_OF_FILES, Part.SCHEDULER, Part.SKY),
+    BlobStored: mask_of(*_USERS_OF_FILES, Part.PREDECESSORS),
+    BlobFailed: mask_of(*_USERS_OF_FILES, Part.PREDECESSORS, Part.SCHEDULER, Part.SKY),
     BlobDamaged: mask_of(*_USERS_OF_FILES, Part.SCHEDULER, Part.SKY),
 }
 """The subscribers that get an event about a blob only if they are among its `HOLDERS`."""

@@ -13,6 +13,7 @@ from typing import Any
 from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobForgotten, JobRetried
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, next_attempt_id
+from meshd.scheduler.jobs.predecessors import waiting_followers
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import InputError, MeshError
 from protocols.types import JobId, NodeId
@@ -122,6 +123,8 @@ class JobClient:
             return
         scheduler = host.running.scheduler
         if scheduler.removals.may_be_running(log.job, host.local_time(world.now)):
+            return
+        if any(waiting_followers(scheduler, log.job)):
             return
         for view in filter(None, map(scheduler.find, attempt_ids(log.job))):
             nodes = (view.sink, *scheduler.replicator.members_of(view.job))

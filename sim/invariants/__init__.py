@@ -13,6 +13,7 @@ from sim.invariants.children import ChildResults
 from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.files import FileKeeping
+from sim.invariants.following import FollowedOutputs
 from sim.invariants.gaps import QuietGaps
 from sim.invariants.health import HealthReports
 from sim.invariants.invariant import Invariant
@@ -72,6 +73,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     DataKeeping,
     FileKeeping,
     PublishedOutputs,
+    FollowedOutputs,
     ServiceContinuity,
     StandingResults,
     StandingOutcomes,

@@ -404,10 +404,11 @@ _NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or
 
 _DETERMINED_KEYS = {
     "workflow": "shards published stages gather estimate_s model_bytes input_bytes output_bytes"
-    " varying memory_mb",
+    " varying memory_mb outputs_of",
+    "outputs_of": "shards partial input_bytes",
     "published": "shards input_bytes",
 }
-"""The keys of a job that would have no effect beside each of these two, separated by spaces."""
+"""The keys of a job that would have no effect beside each of these, separated by spaces."""
 
 
 def _check_submit(job: Submit, prefix: str) -> None:
@@ -420,8 +421,9 @@ def _check_submit(job: Submit, prefix: str) -> None:
         ("id", job.id and is_flow, "jobs with one id are one job: remove `id` or `count`"),
         ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
         ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
-        ("shards", not (job.shards or job.workflow or job.published), _NO_SHARDS),
         ("partial", job.partial and not job.published, "it needs a pattern in `published`"),
+        ("shards", not (job.shards or job.workflow or job.published or job.outputs_of), _NO_SHARDS),
+        ("takes", job.takes and not job.outputs_of, "it needs a job in `outputs_of`"),
         ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
     )
     for key, is_wrong, message in mistakes:

@@ -54,7 +54,7 @@ def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> Pa
         MeshError: "no-such-files" if no file matches, or as `check_pattern` does.
         ScenarioError: If more files match than a job can have shards.
     """
-    if not (pattern := asked.published):
+    if asked.outputs_of or not (pattern := asked.published):
         return PatternInputs()
     lists = _lists(hosts, asked.source, now)
     listed = [

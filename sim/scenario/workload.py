@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -13,10 +13,21 @@ from meshd.base.intake.key_faults import KeyFault, shape_faults
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.host.jobfiles.validate import job_faults
 from meshd.network.files.names import name_fault
+from meshd.scheduler.jobs.identity import stem_of
+from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
-from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec, ShardSpec, StageSpec
-from protocols.types import Cid, Instant, NodeId
+from protocols.errors import NotFound
+from protocols.jobspec import (
+    DEFAULT_PRIORITY,
+    JobSpec,
+    OutputsOf,
+    PlacementSpec,
+    ShardSpec,
+    StageSpec,
+)
+from protocols.types import Cid, Instant, JobId, NodeId
+from sim.engine.host import Host
 from sim.engine.modelled_shards import (
     ROUTINE_MARK,
     TASK_HASHED_BYTES_MAX,
@@ -64,10 +75,37 @@ def stored_job(
     else:
         files = ModelledFiles(seed, store)
         inputs = (files.add(submit.input_bytes, key, shard) for shard in range(submit.shards))
-        first = published or [ShardSpec(cid) for cid in inputs]
+        first = published or [ShardSpec(cid) for cid in inputs] or [ShardSpec()]
         spec = _staged_job(submit, first, files.add(submit.model_bytes, key, "model"))
     spec = msgspec.structs.replace(spec, parts=files.parts or UNSET)
     return _with_settings(spec, submit, id_of(submit.sink), id_of)
+
+
+def as_follower(spec: JobSpec, submit: Submit, host: Host, names: Mapping[JobId, str]) -> JobSpec:
+    """Return a job that follows the first job with the id or name in an action's `outputs_of`.
+
+    Args:
+        names: The name of each job that has been submitted, by its identity.
+
+    Raises:
+        NotFound: "unknown-job" if no such job was submitted, or "bad-job" if it publishes nothing.
+    """
+    wanted = JobId(submit.outputs_of or "")
+    named = (
+        job
+        for job, name in names.items()
+        if wanted in (name, job) or stem_of(wanted) == untagged(job)
+    )
+    job = next(named, None)
+    if job is None:
+        raise NotFound("unknown-job", f"no job with the id or name {wanted!r} has been submitted")
+    view = host.node.scheduler.latest_attempt(job) if host.node else None
+    if view is not None and not view.row.spec.publish:
+        raise NotFound("bad-job", f"{wanted} publishes nothing: give it `publish`")
+    gathers = submit.takes == "all"
+    paired = () if gathers else tuple(range(1, submit.stages))
+    source = OutputsOf(job, submit.published or "", paired=paired, gathers=gathers)
+    return msgspec.structs.replace(spec, outputs_of=source)
 
 
 def workflow_of(submit: Submit) -> Workflow:
@@ -116,6 +154,8 @@ def modelled_job(
         raise ScenarioError("this call makes one job: leave out `count`, or use `mesh.submit`")
     if submit.on and id_of is None:
         raise ScenarioError("a job with `on` needs the ids of its nodes: pass `id_of`")
+    if submit.outputs_of:
+        raise ScenarioError("a job with `outputs_of` needs `mesh.submit`")
     if submit.workflow or submit.published:
         raise ScenarioError("a job with `workflow` or `published` needs `mesh.submit`")
     spec = _staged_job(submit, [ShardSpec(cid) for cid in inputs], model)

@@ -144,8 +144,33 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "on the node that accepted it, or give `--force`.",
         ),
         "job-in-use": (
-            "The job is a turn of a service, or a part of a standing job or of a larger job.",
-            "Leave it; whatever started it deletes it.",
+            "The job is a turn of a service, or a part of a standing job or of a larger job. Or "
+            "another job waits for its outputs.",
+            "Leave a part; whatever started it deletes it. Let a waiting job start, or cancel it.",
+        ),
+        "predecessor-failed": (
+            "The job that this one follows with `outputs_of` has failed.",
+            "Retry that job, and then this one.",
+        ),
+        "predecessor-cancelled": (
+            "The job that this one follows with `outputs_of` was cancelled.",
+            "Retry that job, and then this one.",
+        ),
+        "listing-lost": (
+            "The sink of the job that this one follows no longer has the list of its outputs.",
+            "Retry that job, and then this one.",
+        ),
+        "no-outputs": (
+            "The job that this one follows has published no file, or none that matches.",
+            "Compare the pattern with `meshd job result` of that job.",
+        ),
+        "too-many-outputs": (
+            "With a shard for each output of the job that it follows, a job exceeds a limit.",
+            "Divide the outputs among several jobs with patterns in `published`.",
+        ),
+        "outputs-changed": (
+            "The job that this one follows has run again, and has made other files than before.",
+            "Submit a new job, since a retry would mix results from both versions.",
         ),
         "not-retryable": (
             "The job is running or has completed, or it has had too many attempts.",

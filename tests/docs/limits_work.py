@@ -83,6 +83,7 @@ JOBS = (
     Limit("jobs in one question of a restored node", "protocols:SOUGHT_AT_ONCE_MAX"),
     Limit("rows in one answer to a restored node", "protocols:PAGE_ROWS_MAX"),
     Limit("nodes that a restored node polls about one job", "meshd.scheduler.jobs:SOURCES_MAX"),
+    Limit("nodes that are polled about a job's predecessor", "meshd.scheduler.jobs:POLLED_MAX"),
     Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
     Limit(
         "fetched blobs whose traffic a node remembers until a job is charged for it",

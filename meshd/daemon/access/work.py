@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from meshd.scheduler.jobs.states import JobView, Phase
+from protocols.bounds import SHARDS_MAX
 from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec
 
 
@@ -27,7 +28,9 @@ class RequestedWork:
     @classmethod
     def from_spec(cls, name: str, spec: JobSpec, slots: int | None = None) -> RequestedWork:
         """Describe a job. Unless `slots` is given, it needs those of all its shards and copies."""
-        if slots is None:
+        if _is_template(spec):
+            slots = _most_slots(spec)
+        elif slots is None:
             slots = spec.voters * sum(spec.work(shard).limits.slots for shard in spec.shards)
         kinds = tuple(dict.fromkeys(work.kind for work in spec.works))
         return cls(name, kinds, slots, (spec.placement,), spec.priority)
@@ -36,6 +39,21 @@ class RequestedWork:
 def unfinished_slots(view: JobView) -> int:
     """Return the slots of a job's shards that have no result yet, with their possible copies."""
     spec = view.row.spec
+    if _is_template(spec):
+        return _most_slots(spec)
     rows = zip(spec.shards, view.rows, strict=False)  # The rows of copies follow those of shards.
     shards = (shard for shard, row in rows if row.phase is not Phase.DELIVERED)
     return spec.voters * sum(spec.work(shard).limits.slots for shard in shards)
+
+
+def _is_template(spec: JobSpec) -> bool:
+    """Return whether a job has yet to get one shard for each output of the job that it follows."""
+    source = spec.outputs_of
+    if not source or source.gathers:
+        return False
+    return any(shard.stage == source.stage and shard.input is None for shard in spec.shards)
+
+
+def _most_slots(spec: JobSpec) -> int:
+    """Return the most slots that a template may come to need, so that it cannot outgrow a bound."""
+    return SHARDS_MAX * max(work.limits.slots for work in spec.works)

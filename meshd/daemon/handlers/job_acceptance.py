@@ -10,6 +10,7 @@ from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import needs_one_accelerator
+from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
 from meshd.scheduler.jobs.states import JobStatus, JobView
@@ -111,7 +112,7 @@ async def earlier_submission(
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
         again = replace(spec, accelerator=chosen)
         # Release 0.4.0 stored the same job without its reservations.
-        if without_reservations(view.row.spec) == without_reservations(again):
+        if without_reservations(submitted_spec(view.row)) == without_reservations(again):
             return view
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")

@@ -17,6 +17,7 @@ from meshd.core import BlobStored
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_following import with_predecessor
 from meshd.daemon.handlers.job_sizes import check_sizes, outdated_names, size_warnings
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.security import find_operator
@@ -31,7 +32,7 @@ from meshd.scheduler.placement.constraints import (
 )
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import InputError, MeshError
-from protocols.features import accelerators_in, best_first, features_of
+from protocols.features import accelerators_in, best_first, features_of, guardian_features
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
 from protocols.record import Beacon
@@ -42,8 +43,11 @@ _MISSING_MAX = 3
 """Maximum number of blobs or nodes that one error message lists."""
 
 
-def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
+def admit(context: DaemonContext, raw: JsonObject, *, may_follow: bool = False) -> JobSpec:
     """Parse and validate a submitted job, and check that all its blobs are stored here.
+
+    Args:
+        may_follow: Whether the work is an ordinary job, which alone can have `outputs_of`.
 
     Raises:
         InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
@@ -52,6 +56,9 @@ def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
             has no constellation.
     """
     spec = read_spec(context, raw)
+    if spec.outputs_of and not may_follow:
+        raise InputError("bad-job", "only an ordinary job can have 'outputs_of'")
+    spec = with_predecessor(context, spec)
     if context.plan_source is None and (spec.placement.region is not None or spec.placement.sunlit):
         where = "over a region" if spec.placement.region is not None else "in sunlight"
         message = f"the job must run {where}, but no orbits are known"
@@ -290,7 +297,7 @@ def _guardian_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     A node can be one of a job's guardians only if it understands every key that the job uses.
     """
     router = context.node.router
-    features = features_of(spec)
+    features = guardian_features(spec)
     if not features:
         return []
     able = sum(not missing_features(router, node, features) for node in router.directory.members)

@@ -257,6 +257,8 @@ class JobPlanner:
         checks.
         """
         spec = self._spec
+        if spec.outputs_of:
+            yield f"these are the shards for one output of {spec.outputs_of.job}"
         if rule := self._context.node.scheduler.coordinator.broker.rule:
             yield f"this is the built-in placement's plan, but {rule.function} will place the job"
         missing = len(self._shards) - len(self._runs)

@@ -7,6 +7,7 @@ from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_following import awaited_refusal
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.scheduler.jobs.attempts import first_id
@@ -78,7 +79,7 @@ class JobRemovalApi:
             message = f"{name} may still be running, since only some of its results are here"
             advice = f"remove it on {self._latest_home(job)}, or give --force to delete them"
             return MeshError("still-running", f"{message}; {advice}")
-        return None
+        return awaited_refusal(self._context, job)
 
     def _latest_home(self, job: JobId) -> str:
         """Name the node to ask about a job whose latest attempt has only its results here."""

@@ -15,6 +15,7 @@ from meshd.daemon.handlers.job_admission import (
     check_candidates,
     reclaim_blobs,
 )
+from meshd.daemon.handlers.job_following import check_predecessor
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_start import check_retry_start
@@ -56,6 +57,7 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         entitled = (node for node in nodes if scheduler.has_say(node, view.job))
         places = " or ".join(map(context.names.name_of, entitled))
         raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
+    check_predecessor(context, view)
     check_candidates(context, spec)
     waits = await check_retry_start(context, view)
     if find_job(context, first_id(view)).job != view.job:

@@ -19,7 +19,7 @@ from meshd.scheduler.placement.constraints import (
     missing_features,
 )
 from protocols.errors import MeshError
-from protocols.features import NodeMemory, features_of, memory_in
+from protocols.features import NodeMemory, guardian_features, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
 from protocols.record import Beacon
 from protocols.types import NodeId
@@ -98,7 +98,7 @@ def size_warnings(
 
 def outdated_names(context: DaemonContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
     """Return some names of those of `nodes` whose release lacks a feature of a job, or ""."""
-    features = features_of(spec)
+    features = guardian_features(spec)
     outdated = (node for node in nodes if missing_features(context.node.router, node, features))
     return some_names(sorted(map(context.names.name_of, outdated)), _NAMES_LISTED)
 

@@ -146,6 +146,8 @@ async def check_retry_start(context: DaemonContext, view: JobView) -> list[str]:
 async def _check(
     context: DaemonContext, spec: JobSpec, retried: JobView | None = None
 ) -> list[str]:
+    if spec.outputs_of:  # Nobody knows yet when its deadline starts.
+        return []
     forecast = await forecast_start(context, spec, longest_shard(spec, retried))
     if forecast is None:
         return outage_warnings(context, spec)

@@ -7,6 +7,7 @@ from functools import cache, partial
 from meshd.daemon.api.schema.jobs import AwaitedResource, ShardWait, WaitStatus
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_diagnosis import describe_room
+from meshd.daemon.handlers.job_lookup import visible_id
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.holder.held_shard import RunState, expected_run_ns
@@ -18,6 +19,7 @@ from protocols.types import MINUTE, SECOND, Instant, JobId
 
 PHRASES = {
     Awaited.GUARDIANS: "the job's guardians to store its state",
+    Awaited.PREDECESSOR: "the outputs of the job that it follows",
     Awaited.CLAIM: "{node} to report the runs from before a restart or takeover",
     Awaited.INPUT_HOLDER: "the return of {node}, which has the only copy of its input",
     Awaited.STAGE: "the outputs of an earlier stage",
@@ -46,6 +48,7 @@ RESOURCES: dict[Awaited, AwaitedResource] = {
     Awaited.PASS: "pass",
     Awaited.INPUTS: "inputs",
     Awaited.INPUT_HOLDER: "inputs",
+    Awaited.PREDECESSOR: "inputs",
     Awaited.POWER: "power",
     Awaited.STORAGE: "storage",
 }
@@ -57,6 +60,7 @@ class JobWaits:
 
     def __init__(self, context: DaemonContext) -> None:
         scheduler = context.node.scheduler
+        self._context = context
         self._name_of = context.names.name_of
         self._store = scheduler.coordinator.store
         self._now = context.clock.now()
@@ -75,7 +79,9 @@ class JobWaits:
         words = self._describe(wait)
         message = words.message
         starts_at = wait.until if words.until else None
-        if wait.reason not in (Awaited.STORAGE, Awaited.SECOND_HOLDER):
+        if wait.reason is Awaited.PREDECESSOR and job.row.spec.outputs_of:
+            message = self._for_predecessor(name, job.row.spec.outputs_of.job)
+        elif wait.reason not in (Awaited.STORAGE, Awaited.SECOND_HOLDER):
             has_begun = bool(job.count[Phase.FINISHED] or job.count[Phase.DELIVERED])
             start = describe_start(starts_at, job.deadline, self._now, has_begun=has_begun)
             message += f"; {start}"
@@ -88,6 +94,12 @@ class JobWaits:
             expected_start=words.until,
             after_deadline=starts_at is not None and starts_at >= job.deadline,
         )
+
+    def _for_predecessor(self, name: JobId, predecessor: JobId) -> str:
+        first = visible_id(self._context, predecessor)
+        if sink := self._context.node.predecessors.awaited_sink(name):
+            return f"waits for the list of the outputs of {first} from {self._name_of(sink)}"
+        return f"waits for {first} to complete; its own deadline starts then"
 
     def of_shard(self, name: JobId, number: int) -> ShardWait | None:
         """Return what a row waits for, or None if it runs, is over, or is not led here."""

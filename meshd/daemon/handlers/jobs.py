@@ -57,6 +57,7 @@ from meshd.daemon.handlers.job_diagnosis import (
     diagnose_inputs,
     diagnose_job,
 )
+from meshd.daemon.handlers.job_following import diagnose_following, with_predecessor
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import describe_requester, operator_refusal
 from meshd.daemon.handlers.job_passes import PassOutlook
@@ -182,6 +183,7 @@ class JobsApi(JobResults):
         """
         spec = read_spec(self._context, request.spec)
         if self._is_free(request.id):
+            with_predecessor(self._context, spec)
             check_candidates(self._context, spec)
             waits = await check_start(self._context, request.spec)
             return JobCheck(release_warnings(self._context, spec) + waits)
@@ -202,7 +204,7 @@ class JobsApi(JobResults):
         waits = await check_start(self._context, request.spec) if self._is_free(request.id) else []
         for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
-        spec = admit(self._context, request.spec)
+        spec = admit(self._context, request.spec, may_follow=True)
         if len(request.input_names) not in (0, len(spec.shards)):
             raise InputError("bad-job", "input_names must have one name for each shard, or none")
         known = request.id and await earlier_submission(
@@ -461,6 +463,9 @@ class JobsApi(JobResults):
         if job and view.row.code == "deadline" and (full := job.lack_of_room):
             return f"it waited for {describe_room(self._names.name_of(full[0]), full[1])}"
         queued = self._scheduler.coordinator.wait_of(view.job, now) if view.unplaceable else None
+        of_inputs = diagnose_following(self._context, view)
+        if of_inputs or (view.row.awaits_outputs and not view.row.is_restored):
+            return of_inputs
         return diagnose_inputs(view, directory) or diagnose_job(
             view,
             sink,
@@ -472,7 +477,7 @@ class JobsApi(JobResults):
         row = view.row
         name = self._names.name_of
         led = self._scheduler.coordinator.store.running.get(view.job)
-        ends_at = led.deadline if led else row.deadline
+        ends_at = led.deadline if led else row.due_at
         sink = name(view.sink)
         failover_at = view.sink_failover_at
         is_running = row.status is JobStatus.RUNNING
@@ -506,6 +511,7 @@ class JobsApi(JobResults):
             user_name=self._context.owners.name_of(row.user),
             wait=wait,
             led_by=self._other_leader(view) if is_running else None,
+            outputs_of=row.spec.outputs_of.job if row.spec.outputs_of else None,
             cancelled_by=describe_requester(self._context, by) if by else None,
             warnings=list(row.warnings or ()),
         )

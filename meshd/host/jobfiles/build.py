@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from meshd.host.jobfiles.content import BlobSet, Content
+from meshd.host.jobfiles.following import following_keys, repeated_stages
 from meshd.host.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
 from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, find_published
@@ -110,6 +111,7 @@ def _stages(
     job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]]
 ) -> dict[str, Any]:
     counts = shard_counts(job)
+    repeated = repeated_stages(job, counts)
     first: dict[str, int] = {}
     shards: list[dict[str, Any]] = []
     works = []
@@ -120,16 +122,17 @@ def _stages(
         inputs = held.get(name) or split_inputs(work, count, folder)
         weights = work.weights([data.size if data else 0 for data in inputs])
         for shard, data in enumerate(inputs):
+            command = work.arguments if name in repeated else shard_command(work, shard, count)
             shards.append(
                 {
                     **_input(data, blobs),
-                    "command": list(shard_command(work, shard, count)),
+                    "command": list(command),
                     "stage": number,
                     "takes": _takes(work, shard, first, counts),
                     "weight": weights[shard],
                 }
             )
-    return _specification(job, folder, works, shards)
+    return _specification(job, folder, works, shards) | following_keys(job, list(counts))
 
 
 def _input(data: Content | HeldFile | None, blobs: BlobSet) -> dict[str, Any]:
@@ -170,6 +173,8 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
         raise InputError("usage", message)
     if job.published:
         raise InputError("usage", "a model is split by the shape of a local input, not 'published'")
+    if job.outputs_of:
+        raise InputError("usage", "a model is split by a local input's shape, not by 'outputs_of'")
     width = job.shards or len(job.input_names) or 1
     pieces = [data for data in split_inputs(job, width, folder) if data is not None]
     parts = split_model(folder / job.model, count, _shapes(job, folder, width))

@@ -46,7 +46,9 @@ def find_published(
     Raises:
         InputError: "bad-job" if too many files match, or if the stages then do not fit together.
     """
-    works = {name: work for name, work in job.works.items() if work.published}
+    works = {
+        name: work for name, work in job.works.items() if work.published and not work.outputs_of
+    }
     if not works:
         return job, {}, ()
     if find is None:

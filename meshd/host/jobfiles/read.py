@@ -23,6 +23,7 @@ from meshd.base.intake.documents import (
 from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.jobfiles.following import following_faults
 from meshd.host.jobfiles.named_files import (
     collect_files,
     expand_inputs,
@@ -194,6 +195,7 @@ def _job_faults(
     yield from _python_faults(data)
     yield from _setting_faults(job, known)
     counts = shard_counts(job)
+    yield from following_faults(job, counts)
     for name, work in job.works.items():
         place: KeyPath = ("stages", name) if job.stages else ()
         for key, file in _named_files(work):
@@ -246,7 +248,7 @@ def _source_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
         waits = isinstance(work, Stage) and work.after
         if work.command:
             yield "command", 'kind onnx takes no \'command\'; write kind = "command" or "wasm"'
-        if not (work.input or work.inputs or work.published or waits):
+        if not (work.input or work.inputs or work.published or work.outputs_of or waits):
             yield "input", f"{label} needs 'input'"
     splits = ("rows", "whole") if work.kind == "onnx" else ("lines", "bytes", "whole")
     if work.split and work.split not in splits:

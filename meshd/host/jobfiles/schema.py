@@ -29,7 +29,6 @@ A job with several stages has one table per stage, which lists the stages that i
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
@@ -38,7 +37,6 @@ import msgspec
 from msgspec import Meta, field
 
 from protocols.bounds import DEADLINE_S_MAX, SPLIT_SHARDS_MAX, WORK_S_MAX
-from protocols.features import V4_WORK_S_MAX
 from protocols.jobspec import (
     CPU,
     RETRIES,
@@ -53,6 +51,7 @@ from protocols.jobspec import (
     ShmSize,
     VariableName,
 )
+from protocols.weights import bounded_weights, size_weights
 
 Seconds = Annotated[float, Meta(gt=0, le=WORK_S_MAX)]
 Shards = Annotated[int, Meta(ge=1, le=SPLIT_SHARDS_MAX)]
@@ -75,13 +74,6 @@ UserName = Annotated[str, Meta(max_length=128, pattern=USER, description="USER o
 FLOP_PER_S = 10e9
 """Assumed operations per second of a slot at speed 1, used to convert `work_flop` to seconds."""
 
-LIGHTEST = 0.1
-"""Minimum weight of a shard whose run time is estimated from its input size, relative to
-the mean.
-"""
-
-HEAVIEST = 1_000.0
-"""Maximum weight of any shard: its estimated run time as a multiple of the mean."""
 
 VERIFY_DESCRIPTION = "'none', 'dup', 'vote:3' (or 5, 7, 9) or 'spot:0.1' (a share of the shards)"
 """The valid values of a job's `verify` key, as error messages list them."""
@@ -106,6 +98,16 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Names or ids of the only nodes whose files `published` matches. If empty, any node's do."""
     partial: bool = False
     """Whether the job runs although files that `published` would match are removed or lost."""
+    outputs_of: Annotated[str, Meta(min_length=1, max_length=40)] | None = None
+    """The id of a job with `publish` to wait for. Each of its outputs is the input of one shard.
+
+    `published` then narrows the outputs, by their published names or their paths below `out/`.
+    """
+    takes: Literal["each", "all"] = "each"
+    """Selects the outputs that a shard receives from `outputs_of`, and from each stage in `after`.
+
+    With "each" it gets the output with its own number. With "all" it gets all outputs.
+    """
     range: tuple[int, int] | None = None
     """A half-open range of integers to divide among the shards, instead of an input file.
 
@@ -190,15 +192,9 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         weights = [1.0] * len(sizes)
         if isinstance(self.estimate_s, tuple):
             weights = [estimate / self.seconds for estimate in self.estimate_s]
-        elif (self.inputs or self.published) and any(sizes):
-            mean = sum(sizes) / len(sizes)
-            weights = [max(size / mean, LIGHTEST) for size in sizes]
-        weights = [min(max(round(weight, 3), 1e-3), HEAVIEST) for weight in weights]
-        if max(self.limits.wall_s, self.seconds) > V4_WORK_S_MAX:
-            return weights
-        # No run outlasts its limit, and a longer estimate would exclude nodes of release 0.4.0.
-        heaviest = math.floor(V4_WORK_S_MAX / self.seconds * 1_000) / 1_000
-        return [min(weight, heaviest) for weight in weights]
+        elif self.inputs or self.published:
+            weights = size_weights(sizes)
+        return bounded_weights(weights, self.seconds, self.limits.wall_s)
 
 
 class Stage(WorkSpec, frozen=True, kw_only=True):
@@ -206,12 +202,6 @@ class Stage(WorkSpec, frozen=True, kw_only=True):
 
     after: tuple[str, ...] = ()
     """Names of the stages whose outputs this stage waits for and consumes."""
-    takes: Literal["each", "all"] = "each"
-    """Selects the outputs that a shard receives from each stage in `after`.
-
-    With "each" it gets the output of the shard with the same number. With "all" it gets all
-    outputs.
-    """
 
 
 class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

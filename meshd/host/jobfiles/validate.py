@@ -51,6 +51,8 @@ def job_faults(spec: JobSpec) -> Iterator[KeyFault]:
             yield KeyFault((*place, *key.split(".")), label + message)
     for key, message in (*setting_faults(spec), *_whole_spec_faults(spec)):
         yield KeyFault((key,), message)
+    for message in _template_faults(spec):
+        yield KeyFault(("outputs_of",), f"outputs_of: {message}")
     for message in _region_faults(spec.placement.region):
         yield KeyFault(("placement", "region"), message)
     for index, shard in enumerate(spec.shards):
@@ -125,6 +127,25 @@ def _whole_spec_faults(spec: JobSpec) -> Iterator[tuple[str, str]]:
         yield "environments", "it has 'environments', which need the version in 'python'"
 
 
+def _template_faults(spec: JobSpec) -> Iterator[str]:
+    """Yield each reason why the shards of a following job cannot be repeated for each output."""
+    source = spec.outputs_of
+    if any(shard.gathered is not UNSET for shard in spec.shards):
+        yield "only a coordinator sets a shard's 'gathered'"
+    if not source:
+        return
+    if source.pattern and (fault := name_fault(source.pattern)):
+        yield f"{source.pattern!r} is not a valid pattern: {fault}"
+    if spec.piped or spec.live_output:
+        yield "the job cannot have 'piped' or 'live_output'"
+    if source.gathers and source.paired:
+        yield "'gathers' cannot be combined with 'paired'"
+    for stage in (source.stage, *source.paired):
+        own = [shard for shard in spec.shards if shard.stage == stage]
+        if len(own) != 1 or own[0].input or own[0].more_inputs:
+            yield f"stage {stage} needs exactly one shard, without an input of its own"
+
+
 def _is_divisible(spec: JobSpec) -> bool:
     from meshd.scheduler.jobs.coordinator.split import is_divisible  # slow to import
 
@@ -185,7 +206,8 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[tuple
             "expected_bytes",
             f"has 'expected_bytes' above limits.output_mb = {work.limits.output_mb}",
         )
-    if work.kind == "onnx" and shard.input is None and not (shard.takes or shard.more_inputs):
+    has_input = shard.input or (spec.outputs_of and spec.outputs_of.stage == shard.stage)
+    if work.kind == "onnx" and not (has_input or shard.takes or shard.more_inputs):
         yield "input", "is of kind onnx and needs an input"
     if (shard.held_by is UNSET) != (shard.input_bytes is UNSET):
         yield "held_by", "needs both of 'held_by' and 'input_bytes', or neither"

@@ -14,12 +14,14 @@ from msgspec import UNSET
 
 import protocols
 from meshd.core import (
+    BlobLoaded,
     BlobOpened,
     BlobRejected,
     BlobStored,
     CloseBlob,
     Effect,
     Event,
+    LoadBlob,
     OpenBlob,
     PayloadOffered,
     PieceWritten,
@@ -39,7 +41,7 @@ from protocols.types import Cid
 BLOB_PORT = "blob"
 """Packet port that carries blob requests and blob pieces."""
 
-DiskEffect: TypeAlias = OpenBlob | CloseBlob | WriteBlob | ReadBlob | ReleaseBlob
+DiskEffect: TypeAlias = OpenBlob | CloseBlob | WriteBlob | ReadBlob | LoadBlob | ReleaseBlob
 """Any effect that a driver must execute against the blob store."""
 
 DISK_EFFECTS = get_args(DiskEffect)
@@ -76,6 +78,8 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
             size = store.size(effect.cid)
             is_larger = effect.whole and (size is None or size > effect.length)
             return [] if is_larger else [_read_piece(effect, store)]
+        case LoadBlob():
+            return [_load(effect, store)]
         case CloseBlob(cid=cid, keep=keep):
             store.close(cid, keep=keep)
         case ReleaseBlob(cid=cid):
@@ -100,6 +104,13 @@ def _open(cid: Cid, store: BlobPort) -> Event:
         return BlobOpened(cid, *store.resume(cid)) if whole is None else BlobStored(cid, whole)
     except BlobUnreadable as error:
         return BlobRejected(cid, error.code)
+
+
+def _load(load: LoadBlob, store: BlobPort) -> BlobLoaded:
+    with suppress(BlobUnreadable):
+        if (size := store.size(load.cid)) is not None:
+            return BlobLoaded(load.cid, store.read(load.cid, 0, min(size, load.bytes_max)))
+    return BlobLoaded(load.cid, None)
 
 
 def _merged(effects: Sequence[DiskEffect]) -> Iterator[DiskEffect]:

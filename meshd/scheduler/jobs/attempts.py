@@ -84,6 +84,7 @@ def next_attempt(
         user=view.row.user,
         owner=view.row.owner,
         warnings=view.row.warnings,
+        following=view.row.following,
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")

@@ -92,7 +92,8 @@ def blobs_in_order(spec: JobSpec) -> list[Cid]:
             stages.add(shard.stage)
             work = spec.work(shard)
             needed += [work.model, *(f.cid for f in work.files), *image_cids(work.image or {})]
-        needed += [None if shard.held_by else shard.input, *(shard.more_inputs or ())]
+        more = () if shard.gathered else shard.more_inputs or ()
+        needed += [None if shard.held_by else shard.input, *more]
     parts = spec.parts or {}
     ordered = (each for cid in needed if cid for each in (cid, *parts.get(cid, ())))
     return list(dict.fromkeys((*ordered, *spec.cids)))

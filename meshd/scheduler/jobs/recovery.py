@@ -35,6 +35,7 @@ from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, next_attempt
 from meshd.scheduler.jobs.coordinator.store import persist_first
+from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
@@ -418,7 +419,8 @@ def _is_same_submission(row: JobRow, own: JobRow) -> bool:
     """Return whether two rows are of one attempt. Any guardian may be the home of a retry."""
     if own.retry_of is None and own.home not in (None, row.home):
         return False
-    return (row.retry_of, row.spec, row.deadline) == (own.retry_of, own.spec, own.deadline)
+    is_same_job = submitted_spec(row) == submitted_spec(own)
+    return is_same_job and (row.retry_of, row.deadline) == (own.retry_of, own.deadline)
 
 
 def _is_forgotten(found: FoundAttempt, latest: JobView) -> bool:

@@ -14,6 +14,7 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
+from meshd.scheduler.jobs.following import START_KEY, START_PIECE_KEY, started
 from meshd.scheduler.jobs.states import (
     JobRow,
     JobStatus,
@@ -204,6 +205,8 @@ class RecordCheck:
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
+        self._start: dict[str, bytes] = {}
+        """The rows that start a following job, as they were when `_runs` was counted."""
         self._runs = 0
         """Number of shards and copies in the job, cached because decoding the job is expensive."""
 
@@ -227,14 +230,23 @@ class RecordCheck:
     def _read_job(self, held: Mapping[str, bytes], new: Mapping[str, bytes]) -> None:
         keys = (f"{JOB_KEY}{number}" for number in itertools.count())
         pieces = list(itertools.takewhile(bool, ((held or new).get(key, b"") for key in keys)))
-        if not pieces or pieces != self._pieces:
+        start = _start_in(held, new) if START_KEY in held or START_KEY in new else {}
+        if not pieces or pieces != self._pieces or start != self._start:
             row = read_job_row(b"".join(pieces))
             if row.status is not JobStatus.RUNNING:
                 raise ValueError("the job has ended before it was accepted")
+            if start:
+                row = read_job_row(encode_job_row(started(row, start)))
+            self._start = start
             self._pieces = pieces
             self._runs = len(row.spec.shards) + len(row.copies)
-        if held and any(held.get(key) != new[key] for key in new if key.startswith(JOB_KEY)):
-            raise ValueError("the job differs from the one that was accepted")
+        for key in new:
+            if not key.startswith((JOB_KEY, START_PIECE_KEY)) or start.get(key) == new[key]:
+                continue
+            if key.startswith(START_PIECE_KEY):
+                raise ValueError("a row is not a piece of the job's start")
+            if held and held.get(key) != new[key]:
+                raise ValueError("the job differs from the one that was accepted")
 
     def _read_row(self, key: str, value: bytes) -> None:
         if result := _RESULT.fullmatch(key):
@@ -257,6 +269,15 @@ class RecordCheck:
             raise ValueError("its key is malformed")
 
 
+def _start_in(held: Mapping[str, bytes], new: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the rows that start a following job. They arrive together, and never change."""
+    rows = held if START_KEY in held else new
+    if new.get(START_KEY, rows[START_KEY]) != rows[START_KEY]:
+        raise ValueError("the job has started before")
+    keys = (f"{START_PIECE_KEY}{number}" for number in itertools.count())
+    return {key: rows[key] for key in (START_KEY, *itertools.takewhile(rows.__contains__, keys))}
+
+
 # --- read by whichever node leads next ------------------------------------------------------------
 
 
@@ -264,6 +285,8 @@ def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
     """Rebuild a `JobRow` from replicated rows, including changes of sink and the job's end."""
     count = sum(key.startswith(JOB_KEY) for key in rows)
     row = decode_job_row(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
+    if START_KEY in rows:
+        row = started(row, rows)
     return end_of(replace(row, sinks=(*row.sinks, *sinks_of(rows).values())), rows)
 
 

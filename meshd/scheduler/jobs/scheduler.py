@@ -31,6 +31,7 @@ from meshd.core import (
     NodeForgotten,
     Note,
     OutagesChanged,
+    OutputsResolved,
     OwnerKind,
     PayloadArrived,
     PayloadLost,
@@ -441,6 +442,9 @@ class Scheduler:
         match event:
             case PayloadArrived() if event.port == JOB_PORT:
                 return self._on_job_payload(event, now)
+            case OutputsResolved():
+                effects = self.coordinator.on_outputs(event, now)
+                return self._conclude(event, _Side.BOTH, effects, now)
             case RoutesChanged():
                 return self._on_routes_changed(now)
             case BlobStored() if OwnerKind.SHARD in self.holds.owners.get(event.cid, ()):

@@ -14,10 +14,18 @@ import msgspec
 
 from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional, shortened
-from protocols.bounds import EPOCH_LIMIT, Job_, Name, Nanoseconds, Node_, ShardIndex
-from protocols.guard import InputsDigest
+from protocols.bounds import (
+    EPOCH_LIMIT,
+    NANOSECONDS_MAX,
+    Job_,
+    Name,
+    Nanoseconds,
+    Node_,
+    ShardIndex,
+)
+from protocols.guard import InputsDigest, Members
 from protocols.job import OutFiles, Requester, ResultStored, Traffic
-from protocols.jobspec import JobSpec, Kind
+from protocols.jobspec import JobSpec, Kind, ShardSpec
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.reservations import (
     Reservations,
@@ -100,10 +108,31 @@ class JobStatus(StrEnum):
     """The outcome cannot be determined, because the quorum was lost or this node was restored."""
 
 
+class Following(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a job's record that says how it follows another job (see `following`)."""
+
+    attempt: Job_
+    """The attempt at the predecessor that was the latest when this attempt was submitted."""
+    ends_at: Nanoseconds
+    """The `deadline` of that attempt, which tells it from another job with the same id."""
+    nodes: Members
+    """The nodes that had the predecessor's record at that time."""
+    wait_ns: Nanoseconds
+    """The longest time that the job waits, which follows from the predecessor's deadline."""
+    template: tuple[ShardSpec, ...]
+    """The shards as they were submitted."""
+    template_names: tuple[str, ...]
+    """The names of the template's own inputs."""
+    files: tuple[str, ...] = ()
+    """The published name of the output that each shard takes. It is empty until the first start."""
+    early_ns: Nanoseconds | None = None
+    """The part of `wait_ns` that was left when the attempt started, or None while it waits."""
+
+
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 9
+    optional_items = 10
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -137,6 +166,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The party that has cancelled the job, or None if no user is known to have done so."""
     warnings: tuple[str, ...] | None = None
     """The client's warnings about the job's inputs, or None if there were none."""
+    following: Following | None = None
+    """The state of the wait for the job in `spec.outputs_of`, or None if there is no such job."""
 
     @property
     def is_restored(self) -> bool:
@@ -146,7 +177,18 @@ class JobRow(LastFieldOptional, frozen=True):
     @property
     def deadline(self) -> Instant:
         """The date by which the job must end, as its home's clock had it at the submission."""
-        return self.submitted_at + round(self.spec.deadline_s * SECOND)
+        wait_ns = self.following.wait_ns if self.following else 0
+        return self.submitted_at + wait_ns + round(self.spec.deadline_s * SECOND)
+
+    @property
+    def due_at(self) -> Instant:
+        """The date at which the job fails. It precedes `deadline` once a following job starts."""
+        return self.deadline - ((self.following.early_ns or 0) if self.following else 0)
+
+    @property
+    def awaits_outputs(self) -> bool:
+        """Whether the job follows another, and has not been given that job's outputs."""
+        return self.following is not None and self.following.early_ns is None
 
     def current_sink(self, default: NodeId) -> NodeId:
         """Return the node that collects the results, or `default` if the row names none."""
@@ -386,12 +428,32 @@ def read_job_row(data: bytes) -> JobRow:
         Exception: One of `protocols.errors.UNREADABLE` if the row is malformed or inconsistent.
     """
     row = decode_job_row(data)
-    for index, shard in enumerate(row.spec.shards):
-        if shard.stage > len(row.spec.stages) or any(taken >= index for taken in shard.takes):
-            raise ValueError(f"shard {index} names a stage or an earlier shard that the job lacks")
+    _check_shards(row.spec, row.spec.shards)
+    if row.following or row.spec.outputs_of:
+        _check_following(row)
     if any(shard >= len(row.spec.shards) for shard in row.copies):
         raise ValueError("it has a copy of a shard that the job lacks")
     return row
+
+
+def _check_shards(spec: JobSpec, shards: tuple[ShardSpec, ...]) -> None:
+    for index, shard in enumerate(shards):
+        if shard.stage > len(spec.stages) or any(taken >= index for taken in shard.takes):
+            raise ValueError(f"shard {index} names a stage or an earlier shard that the job lacks")
+
+
+def _check_following(row: JobRow) -> None:
+    source = row.spec.outputs_of
+    following = row.following
+    if not (source and following):
+        raise ValueError("it has only one of a predecessor and the state of the wait for it")
+    _check_shards(row.spec, following.template)
+    if sum(shard.stage == source.stage for shard in following.template) != 1:
+        raise ValueError("its template needs one shard that reads the predecessor's outputs")
+    if len(following.files or following.template) != len(row.spec.shards):
+        raise ValueError("its shards fit neither its template nor its inputs")
+    if row.deadline > NANOSECONDS_MAX or (following.early_ns or 0) > row.deadline:
+        raise ValueError("its deadline is out of range")
 
 
 def read_shard_row(data: bytes) -> ShardRow:

@@ -464,6 +464,8 @@ class ResourceBroker:
             blobs += costs.large_blobs(cids, spec)
         if own.input and own.held_by:
             blobs.append(Blob(own.input, own.input_bytes or 0, own.held_by))
+        if own.gathered:
+            blobs += [Blob(cid, file.size, file.holder) for cid, file in own.gathered_inputs]
         return blobs
 
     def _located(
@@ -529,4 +531,5 @@ def _is_wide(limits: Limits) -> bool:
 
 def _own_inputs(own: ShardSpec) -> tuple[Cid | None, ...]:
     """Return the inputs of a shard that originate from the job's coordinator."""
-    return (None if own.held_by else own.input, *(own.more_inputs or ()))
+    more = () if own.gathered else own.more_inputs or ()
+    return (None if own.held_by else own.input, *more)

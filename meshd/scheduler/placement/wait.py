@@ -13,6 +13,7 @@ class Awaited(StrEnum):
     """The things for which a shard can wait. The values appear in the control API."""
 
     GUARDIANS = "guardians"
+    PREDECESSOR = "predecessor"
     CLAIM = "claim"
     INPUT_HOLDER = "input-holder"
     STAGE = "stage"

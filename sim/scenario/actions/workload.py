@@ -71,7 +71,7 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     """
 
     shards: Annotated[int, Meta(ge=0, le=10_000)] = 0
-    """Number of shards in each stage. Only a job with `workflow` or `published` leaves it out."""
+    """Number of shards in each stage. `workflow`, `published` or `outputs_of` replaces it."""
     source: str = msgspec.field(name="from")
     sink: str = msgspec.field(name="to")
     name: str = "job"
@@ -110,6 +110,12 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     """A pattern of published files. The first stage has one shard for each file that matches."""
     partial: bool | UnsetType = UNSET
     """Whether the job runs although outputs that `published` would match are removed or lost."""
+    outputs_of: Annotated[str, Meta(min_length=1, max_length=128)] | UnsetType = UNSET
+    """The id or name of a job with `publish` to wait for. The first stage has one shard for each of
+    its outputs, which `published` narrows.
+    """
+    takes: Literal["each", "all"] | UnsetType = UNSET
+    """With "all", the first stage has one shard, which reads all files of `outputs_of`."""
     user: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
     """The user whose fair share the job counts against. By default it is the node's owner."""
     cores: Annotated[int, Meta(ge=1, le=1_024)] | UnsetType = UNSET

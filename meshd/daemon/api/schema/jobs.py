@@ -73,8 +73,8 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     reason: AwaitedResource
     """`slot` (the nodes are busy), `node` (none within reach may run it), `pass` (its node is out
-    of contact), `inputs` (they are being fetched), `power` (its node lacks power or cooling) or
-    `storage` (its node or its sink has no room).
+    of contact), `inputs` (they are being fetched, or made by the job that it follows), `power`
+    (its node lacks power or cooling) or `storage` (its node or its sink has no room).
     """
     message: str
     """The whole answer as one human-readable sentence, whose subject is the job."""
@@ -218,6 +218,10 @@ class JobSummary(msgspec.Struct):
     """
     warnings: list[str]
     """Human-readable warnings that the job's inputs were incomplete, or mixed several runs."""
+    outputs_of: str | None
+    """Identity of the job that this one follows, or null. Until that has completed, `shards` counts
+    those for one output, and `deadline` is the latest that it can become.
+    """
 
 
 class RetriedJob(JobSummary):

@@ -14,7 +14,7 @@ from meshd.routing.outages import FOREVER
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.states import Phase, WaitReason
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.forecast import Booking, Forecast
@@ -58,6 +58,8 @@ class Conditions:
 
     def of_job(self, job: ActiveJob) -> Wait | None:
         """Return the wait that holds up a running job, or None if one of its shards may run."""
+        if job.state is JobState.FOLLOWING:
+            return Wait(Awaited.PREDECESSOR)
         waits = []
         for number, row in job.rows_held() if job.count[Phase.WAITING] < len(job.shards) else ():
             if row.phase is Phase.FINISHED or job.watches[number].awaiting_input:
@@ -82,6 +84,8 @@ class Conditions:
         shard = job.shard_of(number)
         if job.has_ended or phase is Phase.DELIVERED or shard in job.failed:
             return None
+        if job.state is JobState.FOLLOWING:
+            return Wait(Awaited.PREDECESSOR)
         if not job.allows(JobEvent.LEASE_GRANTED):
             return Wait(Awaited.GUARDIANS)
         if shard in job.abandoned:

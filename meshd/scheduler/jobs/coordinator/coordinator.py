@@ -24,6 +24,7 @@ from meshd.core import (
     Effect,
     JobSubmitted,
     Note,
+    OutputsResolved,
     OwnerKind,
     PayloadLost,
     ReportJob,
@@ -48,9 +49,11 @@ from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
 from meshd.scheduler.jobs.coordinator.split import can_split
 from meshd.scheduler.jobs.coordinator.splitter import Splitter
+from meshd.scheduler.jobs.coordinator.starts import FollowerStarts
 from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
 from meshd.scheduler.jobs.coordinator.verification import sample_copies
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
+from meshd.scheduler.jobs.following import START_KEY
 from meshd.scheduler.jobs.guardian.replicator import (
     QUORUM_LOST,
     BecameLeader,
@@ -163,6 +166,7 @@ class JobCoordinator:
             self.store, self._grants, self.broker, voters, batcher, waits
         )
         self._backups = Backups(self.store, self._grants, loads, self.broker, constraints)
+        self._starts = FollowerStarts(self.store, replicator, rng)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
         self._fetching: dict[Cid, dict[JobId, None]] = {}
@@ -260,7 +264,9 @@ class JobCoordinator:
         row = replace(row, owner=self._ownership.owner(self._me), warnings=event.warnings or None)
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
-        job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
+        if (bound := self._starts.bind(event.job, row, now)) is None:
+            return [*effects, ReportJob(event.job, "refused", code="unknown-job")]
+        job = self.store.add(event.job, bound, strict_ns=event.strict_ns or 0)
         return [*effects, *self._start(job, now)]
 
     def retry(self, view: JobView, now: Instant, damaged: Collection[int] = ()) -> list[Effect]:
@@ -281,8 +287,10 @@ class JobCoordinator:
             return [ReportJob(name, "refused", code=code)]
         effects = self.store.forget_oldest()
         row, shards = attempts.next_attempt(view, self._me, now, damaged)
+        if (bound := self._starts.bind(name, row, now)) is None:
+            return [*effects, ReportJob(name, "refused", code="unknown-job")]
         job = self.store.add(
-            name, replace(row, ahead_ns=self.store.steady.ahead_ns or None), shards
+            name, replace(bound, ahead_ns=self.store.steady.ahead_ns or None), shards
         )
         mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
         delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
@@ -317,6 +325,18 @@ class JobCoordinator:
             effects.append(ReportJob(job.name, "accepted"))
         # Send the offers first, because running the shards takes longer than replicating the job.
         return [*effects, *self._hold_blobs(job), *self._advance(job, now), *replicated]
+
+    def on_outputs(self, event: OutputsResolved, now: Instant) -> list[Effect]:
+        """Start a job with the outputs of its predecessor, or fail it."""
+        job = self._starts.undecided(event.job)
+        if job is None:
+            return []
+        outcome = event.code or self._starts.decide(job, event.outputs, now)
+        if isinstance(outcome, str):
+            return self._end(job, JobStatus.FAILED, outcome, now)
+        if self._replicator.is_replicated(job.name):
+            return self._replicator.propose(job.name, outcome, now)
+        return persist_first(self._on_committed(job, outcome, now))
 
     def cancel(self, name: JobId, now: Instant, by: Requester | None = None) -> list[Effect]:
         """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
@@ -632,6 +652,10 @@ class JobCoordinator:
     def _on_committed(self, job: ActiveJob, rows: dict[str, bytes], now: Instant) -> list[Effect]:
         """Apply newly committed rows: changes of sink, delivered results and the job's end."""
         effects: list[Effect] = []
+        if START_KEY in rows and job.name in self.store.followers:
+            effects = self._starts.apply(job, rows, now)
+            job = self.store.jobs[job.name]
+            self._sink_failover.review(job, now)
         for number, sink in sinks_of(rows).items():
             if number > len(job.row.sinks):
                 effects += self._sink_failover.switch_sink(job, sink, now)

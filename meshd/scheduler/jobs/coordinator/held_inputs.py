@@ -11,6 +11,7 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.timing import FETCH_NS
+from protocols.job import Input
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
 HOLDER_GONE = "holder-gone"
@@ -44,6 +45,17 @@ class HeldInputs:
             return None
         nodes = (shard.held_by, *self._router.blob_holders.of(shard.input))
         return next((node for node in nodes if not self._is_gone(node)), None)
+
+    def at_copies(
+        self, job: ActiveJob, number: int, inputs: tuple[Input, ...]
+    ) -> tuple[Input, ...]:
+        """Return a row's inputs, with another copy for each gathered one whose holder is gone."""
+        moved = []
+        for each in inputs[: len(job.spec_of(number).gathered or ())]:
+            nodes = (each.node, *self._router.blob_holders.of(each.cid))
+            living = (node for node in nodes if not self._is_gone(node))
+            moved.append(Input(each.cid, next(living, each.node)))
+        return (*moved, *inputs[len(moved) :])
 
     def is_lost(self, job: ActiveJob, number: int) -> bool:
         """Return whether a row has a published input, and all of its holders are gone."""

@@ -148,7 +148,7 @@ class ActiveJob:
             name=name,
             row=row,
             sink=row.current_sink(me),
-            deadline=row.deadline,
+            deadline=row.due_at,
             shards=shards,
             watches=[ShardWatch() for _ in shards],
             consumers=consumers,
@@ -161,6 +161,8 @@ class ActiveJob:
             state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
             count=Counter(shard.phase for shard in shards),
         )
+        if row.awaits_outputs and not job.has_ended:
+            job.state = JobState.FOLLOWING
         if strict_ns:
             job.state = JobState.ACCEPTING
             job.state_until = min(row.submitted_at + strict_ns, job.deadline)
@@ -272,7 +274,7 @@ class ActiveJob:
         return self.state_until is not None and self.state_until <= now
 
     def on_accepted(self) -> None:
-        self.apply(JobEvent.BECAME_DURABLE)
+        self.apply(JobEvent.OUTPUTS_AWAITED if self.row.awaits_outputs else JobEvent.BECAME_DURABLE)
         self.awaits_acceptance = False
 
     def on_closed(self, row: JobRow) -> None:

@@ -223,6 +223,8 @@ class LeaseGrants:
         if holder := job.spec_of(shard).held_by:
             held = replace(offer.inputs[0], node=self._held_inputs.source(job, shard) or holder)
             offer = replace(offer, inputs=(held, *offer.inputs[1:]))
+        elif job.row.following:
+            offer = replace(offer, inputs=self._held_inputs.at_copies(job, shard, offer.inputs))
         return offers.fitted(offer, features)
 
     def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:

@@ -14,6 +14,8 @@ class JobState(StrEnum):
 
     ACCEPTING = auto()
     """A strict submission waits to become durable, and is withdrawn if that takes too long."""
+    FOLLOWING = auto()
+    """The job waits for the outputs of another. Its start replaces it by a job that is RUNNING."""
     RUNNING = auto()
     AWAITING_SINK = auto()
     """The sink is missing, and is replaced unless it returns in time. Shards keep running."""
@@ -30,6 +32,8 @@ class JobEvent(StrEnum):
     """An event that concerns a job as a whole."""
 
     BECAME_DURABLE = auto()
+    OUTPUTS_AWAITED = auto()
+    """A strict submission has become durable, and goes on to wait for its predecessor."""
     LEASE_GRANTED = auto()
     """A shard was offered to a node or adopted, under a new epoch."""
     SINK_MISSED = auto()
@@ -61,9 +65,11 @@ _WORK = {
 TRANSITIONS: dict[JobState, dict[JobEvent, JobState]] = {
     JobState.ACCEPTING: {
         JobEvent.BECAME_DURABLE: JobState.RUNNING,
+        JobEvent.OUTPUTS_AWAITED: JobState.FOLLOWING,
         JobEvent.STOPPED: JobState.ENDING,
         **_EXITS,
     },
+    JobState.FOLLOWING: {JobEvent.STOPPED: JobState.ENDING, **_EXITS},
     JobState.RUNNING: {JobEvent.LEASE_GRANTED: JobState.RUNNING, **_WORK},
     JobState.AWAITING_SINK: {
         JobEvent.LEASE_GRANTED: JobState.AWAITING_SINK,

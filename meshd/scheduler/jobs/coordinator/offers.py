@@ -207,11 +207,13 @@ def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
     work = job.row.spec.work(shard)
     own = None if shard.held_by else shard.input
     files = (work.model, job.shards[number].saved, own, *(file.cid for file in work.files))
-    files += shard.more_inputs or ()
+    files += () if shard.gathered else shard.more_inputs or ()
     return [BlobPushed(cid, node) for cid in files[:PUSHED_MAX] if cid is not None]
 
 
 def _own_inputs(shard: ShardSpec, home: NodeId) -> tuple[Input, ...]:
     """Return the inputs of a shard that no other shard makes, each with the node that has it."""
     first = () if shard.input is None else (Input(shard.input, shard.held_by or home),)
+    if shard.gathered:
+        return (*first, *(Input(cid, file.holder) for cid, file in shard.gathered_inputs))
     return (*first, *(Input(cid, home) for cid in shard.more_inputs or ()))

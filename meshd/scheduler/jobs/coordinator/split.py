@@ -72,6 +72,7 @@ def can_split(spec: JobSpec) -> bool:
     """
     placement = spec.placement
     is_pinned = placement.nodes or placement.spread or any(shard.held_by for shard in spec.shards)
+    is_pinned = is_pinned or bool(spec.outputs_of)
     needs_coordinator = spec.piped or spec.live_output or spec.publish
     return spec.verify == "none" and not (is_pinned or needs_coordinator)
 

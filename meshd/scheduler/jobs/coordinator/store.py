@@ -46,6 +46,8 @@ class JobStore:
         """The jobs for which `ActiveJob.running` holds."""
         self.workers: dict[JobId, ActiveJob] = {}
         """The jobs of executors' workers that have not ended."""
+        self.followers: dict[JobId, ActiveJob] = {}
+        """The jobs that have not ended, and wait for the outputs of another job."""
         self.service_turns: Container[JobId] = ()
         """The jobs that are turns of services. A turn that leaves its node has failed."""
         self._begun: dict[JobId, ActiveJob] = {}
@@ -78,6 +80,8 @@ class JobStore:
             self.running[name] = job
             if row.spec.piped:
                 self.workers[name] = job
+            if row.awaits_outputs:
+                self.followers[name] = job
         return job
 
     def begin_ending(self, job: ActiveJob, cause: JobEvent) -> None:
@@ -90,6 +94,7 @@ class JobStore:
         job.on_closed(row)
         self.running.pop(job.name, None)
         self.workers.pop(job.name, None)
+        self.followers.pop(job.name, None)
         self._ended_like(job)[job.name] = None
         return self.keep_job(job)
 
@@ -101,6 +106,7 @@ class JobStore:
         self._ended_like(job).pop(job.name, None)
         self.running.pop(job.name, None)
         self.workers.pop(job.name, None)
+        self.followers.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]
         return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobRow
 from meshd.scheduler.placement.constraints import missing_features, operator_of
-from protocols.features import features_of
+from protocols.features import guardian_features
 from protocols.types import NodeId
 
 
@@ -23,7 +23,7 @@ class GuardianNeeds(NamedTuple):
 
     @classmethod
     def from_row(cls, row: JobRow) -> GuardianNeeds:
-        return cls(features_of(row.spec), row.spec.placement.operator, row.home)
+        return cls(guardian_features(row.spec), row.spec.placement.operator, row.home)
 
     def admits(self, router: Router, node: NodeId) -> bool:
         """Return whether a node meets the conditions, according to its presence."""

@@ -11,6 +11,7 @@ from meshd.network.blobs.holds import Holds
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.following import START_KEY, early_ns_in
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
@@ -66,6 +67,10 @@ class ReplicatedJob:
     """The node at which the job was submitted, or None if that is unknown."""
     long_id: JobId | None = None
     """The id that the user gave if the job's identity shortens it, or None."""
+    predecessor: JobId | None = None
+    """The identity of the job that this one follows, or None."""
+    early_ns: Duration = 0
+    """The `Following.early_ns` of a job that had started before it was replicated, or else 0."""
 
     copy_ns: Duration = 0
     """Time that this node, as the first leader, adds to a learner's time to catch up."""
@@ -100,7 +105,9 @@ class ReplicatedJob:
 
     @property
     def lapses_at(self) -> Instant:
-        ends_at = self.local_deadline(self.raft.job, self.raft.hard_state.ends_at)
+        rows = self.raft.rows
+        early_ns = early_ns_in(rows) if START_KEY in rows else self.early_ns
+        ends_at = self.local_deadline(self.raft.job, self.raft.hard_state.ends_at - early_ns)
         return ends_at + self.raft.pace.stretch(LAPSE_NS)
 
     @property
@@ -162,6 +169,9 @@ class ReplicatedJob:
         spec = row.spec
         self.home = row.home
         self.long_id = row.long_id
+        if row.following and spec.outputs_of:
+            self.predecessor = spec.outputs_of.job
+            self.early_ns = 0 if START_KEY in self.raft.rows else row.following.early_ns or 0
         self.missing = dict.fromkeys(blobs_in_order(spec))
         self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), self.missing)
         rows_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)

@@ -1,0 +1,62 @@
+"""The promise that a following job takes exactly the outputs of its predecessor."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from meshd.core import ReportJob, ShardFinished
+from meshd.scheduler.jobs.following import PREDECESSOR_CANCELLED, PREDECESSOR_FAILED, taken_outputs
+from meshd.scheduler.jobs.predecessors import is_taken
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
+from protocols.files import OutputFile
+from protocols.types import Cid, JobId
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, Step, require
+
+
+class FollowedOutputs(Invariant):
+    """Compares the inputs of each following job with the files that workers have made."""
+
+    triggers = (ShardFinished, ReportJob)
+
+    def __post_init__(self) -> None:
+        self._listings: dict[Cid, tuple[OutputFile, ...]] = {}
+        self._ended: defaultdict[JobId, list[JobView]] = defaultdict(list)
+        """The final states of each publishing job. A restored node may end a job a second time."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        event = step.event
+        if type(event) is ShardFinished and event.output and event.to_publish:
+            self._listings[event.output] = event.to_publish
+        jobs = host.running.scheduler.coordinator.store.jobs
+        for report in step.effects:
+            if type(report) is ReportJob and (job := jobs.get(report.job)):
+                if job.row.spec.publish and job.has_ended and report.shard is None:
+                    self._ended[job.name].append(job.view())
+                if job.row.following:
+                    self._check(job.row, report)
+
+    def _check(self, row: JobRow, report: ReportJob) -> None:
+        assert row.following and row.spec.outputs_of
+        ends = self._ended[row.following.attempt]
+        completed = [view for view in ends if view.row.status is JobStatus.COMPLETED]
+        if report.what == "offered":
+            require(not row.awaits_outputs, "a following job waits for its inputs", report.job)
+        elif report.code in (PREDECESSOR_FAILED, PREDECESSOR_CANCELLED):
+            is_true = len(completed) < len(ends)
+            require(is_true, "a job blames only a predecessor without success", report.job)
+            self.reached["a job failed with its predecessor"] += 1
+        elif report.what in ("started", "completed"):
+            files = (each for i in range(len(row.spec.shards)) for each in taken_outputs(row, i))
+            taken = Counter((file.name, cid) for cid, file in files)
+            pattern = row.spec.outputs_of.pattern
+            is_exact = any(taken == self._outputs(view, pattern) for view in completed)
+            # A retry whose predecessor was removed keeps inputs that have been checked before.
+            is_exact = is_exact or not row.following.wait_ns
+            require(is_exact, "a following job gets every output once", report.job, *taken)
+            self.reached["a job took the outputs of another"] += 1
+
+    def _outputs(self, view: JobView, pattern: str) -> Counter[tuple[str, Cid]]:
+        listings = filter(None, (view.rows[shard].output for shard in view.result_shards))
+        files = (file for cid in listings for file in self._listings.get(cid, ()))
+        return Counter((f.name, f.cid) for f in files if is_taken(pattern, view, f.name))
