@@ -8,6 +8,8 @@ from meshd.core import JobCancelled, JobForgotten, JobRetried
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.replicated_rows import RecordCheck
 from meshd.scheduler.jobs.states import JobStatus, JobView
+from protocols.cid import cid_of
+from protocols.files import OutputFile
 from protocols.jobspec import JobSpec, OutputsOf, PlacementSpec, ShardSpec, StageSpec
 from protocols.recovery import RecordPage
 from protocols.types import HOUR, MINUTE, SECOND, JobId
@@ -89,6 +91,7 @@ def test_the_deadline_starts_when_the_predecessor_completes():
     assert_took_all(world.job(quick), job)
 
 
+@long
 def test_a_failure_passes_down_a_chain_whose_jobs_can_then_be_retried_at_once():
     world = mesh()
     jobs = [first(world, estimate_s=3)]
@@ -103,16 +106,36 @@ def test_a_failure_passes_down_a_chain_whose_jobs_can_then_be_retried_at_once():
     assert_took_all(ended(world, f"{jobs[2]}~2"), jobs[1], "q")
 
 
-@long
-@pytest.mark.parametrize("is_removed", [False, True])
-def test_the_retry_of_a_follower_keeps_its_results(is_removed):
-    world = mesh()
-    job = first(world)
+def half_done(world: World, job: JobId) -> JobId:
+    """Return a follower that was cancelled after its first result."""
     second = follow(world, job, estimate_s=4, placement=PlacementSpec(nodes=(world.host("b").id,)))
     while not world.node("a").scheduler.sink.results_of(second):
         world.run_for(SECOND // 2)
     world.inject(world.host("a"), JobCancelled(second))
     assert ended(world, second).row.status is JobStatus.CANCELLED
+    return second
+
+
+@long
+def test_a_retry_does_not_mix_results_from_two_versions_of_the_outputs(monkeypatch):
+    world = mesh()
+    second = half_done(world, first(world))
+    parse = predecessors.parse_listing
+
+    def remade(data: bytes) -> list[OutputFile]:
+        return [OutputFile(file.name, cid_of(b"new"), 3) for file in parse(data)]
+
+    monkeypatch.setattr(predecessors, "parse_listing", remade)
+    world.inject(world.host("a"), JobRetried(second))
+    assert ended(world, f"{second}~2").row.code == "outputs-changed"
+
+
+@long
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_the_retry_of_a_follower_keeps_its_results(is_removed):
+    world = mesh()
+    job = first(world)
+    second = half_done(world, job)
     if is_removed:
         world.inject(world.host("a"), JobForgotten(job, everywhere=True))
     world.inject(world.host("a"), JobRetried(second))

@@ -1,0 +1,48 @@
+"""The requests about a job that follows another, and their guards."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.scheduler.jobs.predecessors import Predecessors
+from tests.daemon import operator_meshes
+from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of
+from tests.daemon.conftest import until
+
+fast_group = operator_meshes.fast_group
+
+pytestmark = pytest.mark.long
+
+AFTER = {"outputs_of": {"job": "first"}}
+
+
+async def test_only_a_users_own_publishing_job_can_be_followed(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start()
+    jobs = shared.daemon.api.jobs
+    alice = shared.token("work")
+    assert await shared.outcome(alice, "jobs", "next", **AFTER) == "unknown-job"
+    assert await shared.outcome(alice, "jobs", "first", publish="p") == "ok"
+    for token in (shared.token("work"), shared.token("work", user=shared.id_of(alice), slots=99)):
+        assert await shared.outcome(token, "jobs", "next", **AFTER) == "capability-refused"
+    for way in ("services", "standing", "executors"):
+        assert await shared.outcome(alice, way, "next", **AFTER) == "bad-job"
+    assert await shared.outcome(alice, "jobs", "next", **AFTER) == "ok"
+    assert await shared.outcome(alice, "jobs", "last", outputs_of={"job": "next"}) == "bad-job"
+    assert "waits for first to complete" in jobs.get("next").wait.message
+    await jobs.cancel("first")
+    await until(lambda: jobs.get("next").status == "failed")
+    assert jobs.get("next").message.startswith("it follows first, which was cancelled")
+    assert code_of(await shared.ask(alice, "POST", "/jobs/next/retry")) == "not-retryable"
+
+
+async def test_a_job_cannot_be_removed_while_another_awaits_it(fast_group, monkeypatch) -> None:
+    monkeypatch.setattr(Predecessors, "_read_more", lambda *_: [])  # The listings never arrive.
+    shared = await SharedDaemon(fast_group).start()
+    jobs = shared.daemon.api.jobs
+    token = shared.token("work")
+    assert await shared.outcome(token, "jobs", "first", **ECHO, publish="p") == "ok"
+    assert await shared.outcome(token, "jobs", "next", **AFTER) == "ok"
+    await until(lambda: jobs.get("first").status == "completed")
+    assert code_of(await shared.ask(token, "POST", "/jobs/first/remove", {})) == "job-in-use"
+    await jobs.cancel("next")
+    assert code_of(await shared.ask(token, "POST", "/jobs/first/remove", {})) == "ok"
