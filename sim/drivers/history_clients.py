@@ -28,6 +28,7 @@ from meshd.core import (
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.node.node import Node
 from meshd.scheduler.jobs.attempts import attempt_number, first_id, next_attempt_id
+from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
@@ -176,12 +177,14 @@ class _JobClients:
         self._requests = requests
         self._first_ids: dict[JobId, JobId] = {}
         """The id of the first attempt at each job that a client has submitted, by attempt."""
+        self._following: dict[JobId, StartJob] = {}
+        """The submissions of following jobs, whose right answers are known only once they start."""
 
     def on_request(self, host: Host, event: JobSubmitted | JobRetried | JobCancelled) -> None:
         if isinstance(event, JobSubmitted):
             self._first_ids[event.job] = event.job
             spec = msgspec.msgpack.decode(event.spec, type=JobSpec)
-            return self._requests.invoke(host, event.job, _submission(event.job, spec))
+            return self._invoke(host, event.job, _submission(event.job, spec), spec)
         view = host.node.scheduler.find(event.job) if host.node else None
         if view is None:
             return
@@ -191,12 +194,27 @@ class _JobClients:
         elif attempt := next_attempt_id(view):
             self._first_ids[attempt] = job
             retry = _submission(job, view.row.spec, attempt_number(view) + 1)
-            self._requests.invoke(host, attempt, retry)
+            retry = replace(retry, content=_content(submitted_spec(view.row)))
+            self._invoke(host, attempt, retry, view.row.spec)
+
+    def _invoke(self, host: Host, attempt: JobId, submission: StartJob, spec: JobSpec) -> None:
+        if spec.outputs_of:
+            submission.expected.clear()
+            self._following[attempt] = submission
+        self._requests.invoke(host, attempt, submission)
+
+    def _learn_answers(self, view: JobView | None) -> None:
+        """Fill in the right answers of a following job. `FollowedOutputs` checks its inputs."""
+        if view is not None and not view.row.awaits_outputs:
+            expected = self._following.pop(view.job).expected
+            expected.update(_submission(first_id(view), view.row.spec).expected)
 
     def on_report(self, host: Host, report: ReportJob) -> None:
         job = self._first_ids.get(report.job)
         if job is None or host.node is None:
             return
+        if report.job in self._following:
+            self._learn_answers(host.node.scheduler.coordinator.find(report.job))
         submits = self._requests.waiting(host, StartJob, report.job)
         if report.what == "accepted" and submits:
             self._accepted(host, host.node, report.job, submits.pop(0))
@@ -252,7 +270,7 @@ class _JobClients:
         shards = view.result_shards if view.row.status is JobStatus.COMPLETED else ()
         return ReadJob(
             job=first_id(view),
-            content=_content(view.row.spec),
+            content=_content(submitted_spec(view.row)),
             attempt=attempt_number(view),
             status=view.row.status.value,
             sink=self._world.name_of(view.sink),
