@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Sequence
 
 from meshd.core import ReportJob, ShardFinished
-from meshd.scheduler.jobs.following import PREDECESSOR_CANCELLED, PREDECESSOR_FAILED, taken_outputs
+from meshd.core.storage import DAMAGED
+from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id
+from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
+from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
+from meshd.scheduler.jobs.following import (
+    LISTING_LOST,
+    PREDECESSOR_CANCELLED,
+    PREDECESSOR_FAILED,
+    taken_outputs,
+)
 from meshd.scheduler.jobs.predecessors import is_taken
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
 from protocols.files import OutputFile
@@ -60,3 +70,30 @@ class FollowedOutputs(Invariant):
         listings = filter(None, (view.rows[shard].output for shard in view.result_shards))
         files = (file for cid in listings for file in self._listings.get(cid, ()))
         return Counter((f.name, f.cid) for f in files if is_taken(pattern, view, f.name))
+
+
+def has_failed_with_predecessor(view: JobView) -> bool:
+    """Return whether a job blames its predecessor. `FollowedOutputs` checks that it is right."""
+    return view.row.code in (PREDECESSOR_FAILED, PREDECESSOR_CANCELLED)
+
+
+def has_lost_outputs(view: JobView, hosts: Sequence[Host]) -> bool:
+    """Return whether a job has failed for an output or a listing that none of these hosts keeps."""
+    following = view.row.following
+    codes = ("deadline", LISTING_LOST, HOLDER_GONE, DAMAGED, *INPUT_ERRORS)
+    if following is None or view.row.code not in codes:
+        return False
+    nodes = [host.node for host in hosts if host.node]
+    if not view.row.awaits_outputs:
+        ended_at = view.row.ended_at  # A later retry may have made the files again.
+        kept = {f.cid for node in nodes for f in node.files.view() if f.date <= ended_at}
+        taken = (cid for shard in range(view.size) for cid, _ in taken_outputs(view.row, shard))
+        return not kept.issuperset(taken)
+    ends = filter(None, (node.scheduler.find(following.attempt) for node in nodes))
+    end = next((each for each in ends if each.row.status is not JobStatus.UNKNOWN), None)
+    if end is None or end.row.status is not JobStatus.COMPLETED:
+        return end is None
+    sinks = [node.scheduler.sink for node in nodes if node.config.node == end.sink]
+    attempts = list(attempt_ids(first_id(end)))[: attempt_number(end)]
+    stored = {shard for sink in sinks for name in attempts for shard in sink.by_job.get(name, ())}
+    return len(stored) < end.results or any(sink.damaged_shards(first_id(end)) for sink in sinks)

@@ -23,6 +23,7 @@ from sim.engine.disk_loss import jobs_in, raft_state_in
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
 from sim.engine.simulator import Simulator
+from sim.invariants.following import has_failed_with_predecessor, has_lost_outputs
 from sim.invariants.invariant import require
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
@@ -120,6 +121,8 @@ class JobSurvival:
         may_fail = is_restored and (is_asked or self._has_failed_alone(view))
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
+            or has_failed_with_predecessor(view)
+            or waive(self._reached, Waiver.LOST_RESULTS, has_lost_outputs(view, self._remaining))
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
             or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view, log))
