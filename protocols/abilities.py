@@ -140,6 +140,9 @@ JOB_RECOVERY = Ability(V6)
 MIXED_HOP_LIMITS = Ability(V6)
 """The node reads a separate hop limit for each record of a gossip message."""
 
+RECALLS = Ability(V6)
+"""The node answers an offer that has a `Recall` with the stored result of an earlier run."""
+
 RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 """The node delivers the letters of a sender that has lost the numbers of its streams."""
 

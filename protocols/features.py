@@ -283,5 +283,5 @@ def _added_keys(spec: JobSpec) -> set[str]:
     for name in _added_fields(type(spec.shards[0])):
         if set(map(attrgetter(name), spec.shards)) != {msgspec.UNSET}:
             used.add(name)
-    # The first travels beside the job (`protocols.reservations`), and no offer has the others.
-    return used - {"reserved_mb", "outputs_of", "gathered"}
+    # The first two travel beside the job, in its `JobRow`, and no offer has the others.
+    return used - {"reserved_mb", "reuse", "outputs_of", "gathered"}

@@ -468,6 +468,12 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True
     """
     outputs_of: OutputsOf | UnsetType = UNSET
     """The job for whose success this one waits. `deadline_s` then counts from that moment."""
+    reuse: Job_ | UnsetType = UNSET
+    """The earlier job whose finished shards are not run again, if their keys are unchanged.
+
+    A client may give its id, which the daemon replaces with its identity. Between nodes, the key
+    travels beside the job, so that nodes of earlier releases can take part.
+    """
 
     @cached_property
     def cache(self) -> dict[str, Any]:
@@ -534,6 +540,15 @@ def image_cids(image: Image) -> list[Cid]:
     return [cid for each in image.values() for cid in each.cids]
 
 
+class Recall(msgspec.Struct, frozen=True, array_like=True):
+    """The result of an earlier run, which a node reports from its store instead of running."""
+
+    output: Cid_
+    out_files: Annotated[tuple[Cid_, ...], Meta(max_length=1)] | None
+    folder: Annotated[str, Meta(max_length=255)]
+    """The name under which the files that `output` lists were published, or "" for no listing."""
+
+
 class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The job settings added after release 0.1.0 that a node needs in order to run one shard.
 
@@ -557,6 +572,8 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     network: Network = "host"
     publish: Annotated[str, Meta(max_length=255)] = ""
     """The name under which the shard's outputs are published, or "" if they go to the sink."""
+    recall: Recall | None = None
+    """The stored result to report in place of a run, or None if the shard is to run."""
 
     @property
     def own_image(self) -> PlatformImage | None:

@@ -115,6 +115,7 @@ from sim.outcomes.recorder import (
     predicted_arrival,
 )
 from sim.scenario.actions import Submit
+from sim.scenario.lineage import Lineage
 from sim.scenario.published_inputs import PatternInputs, published_inputs
 from sim.scenario.workload import as_follower, stored_job
 from sim.world_options import WorldOptions as WorldOptions
@@ -771,17 +772,22 @@ def post_letter(
     return letter
 
 
-def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
+def submit_job(
+    world: World, asked: Submit, guardians: int = 0, lineage: Lineage | None = None
+) -> JobId:
     """Submit the simulated job that a `Submit` describes; return its key in `world.recorder.jobs`.
 
     Args:
         guardians: Number of nodes that replicate the job's state; 0 for what `asked` says.
+        lineage: The earlier job and the origins of the files of a job with `reuse`.
     """
     store = partial(world.store, asked.source)
     number = len(world.recorder.jobs)
     inputs = published_inputs(world.hosts.values(), asked, world.now)
     files = inputs.shards
-    spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id, files)
+    spec = stored_job(
+        world.seed, asked, number, store, lambda name: world.host(name).id, files, lineage
+    )
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
     if asked.outputs_of:
         names = {log.job: log.name for log in world.recorder.jobs.values()}

@@ -86,6 +86,15 @@ Sink: TypeAlias = Annotated[
         autocompletion=complete_node,
     ),
 ]
+Reuse: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--reuse",
+        metavar="JOB",
+        help="Do not run the shards that this earlier job has finished with the same program and "
+        "inputs, but take their outputs.",
+    ),
+]
 JobId: TypeAlias = Annotated[
     str | None,
     typer.Option(
@@ -148,6 +157,7 @@ def submit(
     shards: Shards = None,
     split: Split = 1,
     deadline: Deadline = None,
+    reuse: Reuse = None,
     name: JobId = None,
     detach: Annotated[
         bool,
@@ -168,7 +178,7 @@ def submit(
     """
     client = Client(home)
     submission = Submission.from_options(name, strict, strict_timeout)
-    job = JobOverrides(sink, shards, split, deadline).job(file, client)
+    job = JobOverrides(sink, shards, split, deadline, reuse).job(file, client)
     accepted = send_job(client, job, submission)
     if not detach:
         wait_for_job(client, accepted["job"], json, quiet=json)
@@ -230,6 +240,7 @@ class JobOverrides:
     shards: int | None
     split: int
     deadline: str | None
+    reuse: str | None = None
 
     def job(self, file: Path, client: Client) -> build.BuiltJob:
         """Read a job file, apply the overrides, and return the job ready to submit."""
@@ -238,6 +249,8 @@ class JobOverrides:
         job = build_job(parsed, self.split, held_file_finder(client))
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
+        if self.reuse is not None:
+            spec["reuse"] = self.reuse
         if self.deadline is not None:
             spec["deadline_s"] = parse_seconds(self.deadline)
         return job
@@ -279,6 +292,7 @@ def plan(
     shards: Shards = None,
     split: Split = 1,
     deadline: Deadline = None,
+    reuse: Reuse = None,
     everyone: AllNodes = False,
     home: Home = None,
     json: Json = False,
@@ -291,12 +305,13 @@ def plan(
     Example: meshd job plan digits.job.toml
     """
     client = Client(home)
-    job = JobOverrides(sink, shards, split, deadline).job(file, client)
+    job = JobOverrides(sink, shards, split, deadline, reuse).job(file, client)
     sizes = {cid: content.size for cid, content in job.blobs.blobs.items()}
+    names = {"input_names": job.input_names} if "reuse" in job.spec else {}
     try:
-        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None, sizes=sizes)
+        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None, sizes=sizes, **names)
     except MeshError as error:
-        if error.code != "bad-request":  # A daemon of release 0.4.0 does not accept sizes.
+        if error.code != "bad-request" or names:  # Release 0.4.0 does not accept sizes.
             raise
         answer = client.post("/v1/jobs/plan", spec=job.spec, id=None)
     for warning in job.warnings:
@@ -319,9 +334,12 @@ def _print_plan(answer: dict[str, Any]) -> None:
         "RESULT AFTER": lambda row: _from_now(row["arrives_ms"]),
         **({"WAITS FOR": describe_pass} if any(map(describe_pass, rows)) else {}),
         "ENERGY": lambda row: format_energy(row["energy_j"]),
+        **({"RUNS BECAUSE": "runs_because"} if any(r.get("runs_because") for r in rows) else {}),
         "WHY": "why",
     }
-    print_records(rows, columns, "no shards")
+    print_records(rows, columns, "no shard would run")
+    if answer.get("reused"):
+        print_line(f"{format_count(len(answer['reused']), 'shard')} would be reused")
     energy = "unknown: the nodes do not report it"
     if answer["energy_j"] is not None:
         energy = format_energy(answer["energy_j"])
@@ -406,6 +424,11 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
+            *(
+                [("reused", format_count(answer["reused"], "shard"))]
+                if answer.get("reused")
+                else []
+            ),
             *([("waits for", wait)] if wait else []),
             *([("follows", answer["outputs_of"])] if answer.get("outputs_of") else []),
             *([("cancelled by", by["description"])] if by else []),
@@ -504,11 +527,12 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         print_error(job_failure(state), json=False)
         raise typer.Exit(JOB_FAILED)
     if not json:
+        reused = f", {state['reused']} reused" if state.get("reused") else ""
         reassigned = f", {state['replaced']} reassigned" if state["replaced"] else ""
         print_line(
             f"{state['job']} {state['name']}: {format_count(state['shards'], 'shard')} in "
             f"{format_duration(state['took_ms'] / 1e3)} on "
-            f"{format_count(state['holders'], 'node')}{reassigned}"
+            f"{format_count(state['holders'], 'node')}{reused}{reassigned}"
         )
         command = f"meshd job result {state['job'][:8]} -o FILE"
         print_status(f"results at {state['sink_name']}; on that node: {command}")

@@ -21,6 +21,7 @@ from meshd.base.sizes import parse_mebibytes
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     JobId,
+    Reuse,
 )
 from meshd.cli.output import parse_seconds
 from meshd.host.jobfiles.schema import Job
@@ -264,6 +265,7 @@ class JobOptions:
     stdin: Stdin = False
     shards: Shards = 1
     keep_going: KeepGoing = False
+    reuse: Reuse = None
     speculate: Speculate = False
     publish: Publish = None
     publish_copies: PublishCopies = None
@@ -280,6 +282,7 @@ class JobOptions:
         return _checked(
             shards=self.shards,
             keep_going=self.keep_going,
+            reuse=self.reuse,
             speculate=self.speculate or None,
             publish=self.publish,
             publish_copies=self.publish_copies,

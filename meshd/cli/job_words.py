@@ -40,6 +40,8 @@ def describe_phase(shard: dict[str, Any], job: dict[str, Any]) -> str:
     """Return a shard's phase for display. The unfinished shards of an ended job have stopped."""
     if shard.get("failed"):
         return "failed"
+    if shard.get("reused"):
+        return "reused"
     if shard["phase"] in PHASES_WITH_RESULT:
         return str(shard["phase"])
     if job["status"] != "running":

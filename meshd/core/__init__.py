@@ -29,6 +29,7 @@ from meshd.core.effects import (
     CloseBlob,
     CloseLink,
     ElementsReceived,
+    FlushBlobs,
     LetterArrived,
     LetterKept,
     LetterSettled,
@@ -37,6 +38,7 @@ from meshd.core.effects import (
     OpenLink,
     Persist,
     ReadBlob,
+    RecallOutput,
     ReleaseBlob,
     ReportJob,
     RunShard,
@@ -217,6 +219,8 @@ Effect: TypeAlias = (
     | StopShard
     | OpenBlob
     | CloseBlob
+    | FlushBlobs
+    | RecallOutput
     | ReadBlob
     | LoadBlob
     | OutputsResolved

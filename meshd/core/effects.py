@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import UNSET, UnsetType
 
-from protocols.jobspec import NO_OPTIONS, RunOptions
+from protocols.jobspec import NO_OPTIONS, Recall, RunOptions
 from protocols.priority import Priority
 from protocols.record import Orbit
 from protocols.sky import ListedVersion
@@ -191,6 +191,21 @@ class ReleaseBlob:
     """A notice to the blob store that this node no longer needs a blob, so it may be evicted."""
 
     cid: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class FlushBlobs:
+    """A request to write the small blobs in memory to disk, where they outlive their release."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecallOutput:
+    """A request for the stored result of an earlier run. The reply is a `ShardFinished`."""
+
+    run: str
+    recall: Recall
+    publish: str
+    """The name under which the result's files are to be published, or "" if they are not."""
 
 
 @dataclass(frozen=True, slots=True)

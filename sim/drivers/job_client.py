@@ -24,6 +24,7 @@ from sim.outcomes.outcome import Arrival
 from sim.outcomes.recorder import JobLog, JobRemoval
 from sim.scenario.actions import Cancel, Remove, Retry, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.lineage import Lineage, file_key
 from sim.scenario.workload import stored_job
 from sim.world import World, submit_job
 
@@ -35,6 +36,7 @@ class JobClient:
         self._world = world
         self._submitted: dict[JobId, tuple[Submit, int]] = {}
         """The action that submitted each job and the job's number, by its key in the recorder."""
+        self._lineages: dict[JobId, Lineage] = {}
         self.table: dict[type, Callable[[Any], str | None]] = {
             Submit: self._submit,
             Cancel: self._cancel,
@@ -60,8 +62,16 @@ class JobClient:
     def _submit(self, action: Submit) -> str:
         world = self._world
         number = len(world.recorder.jobs)
+        lineage = Lineage(file_key(action, number))
+        if action.reuse:
+            earlier = self._key_of(action.reuse)
+            first = self._submitted[earlier][0]
+            if (first.source, first.user) != (action.source, action.user):
+                raise ScenarioError(f"to reuse {action.reuse!r}, a job needs its `from` and `user`")
+            identity = world.recorder.jobs[earlier].job
+            lineage = self._lineages[earlier].continued(identity, action, lineage.first)
         try:
-            key = submit_job(world, action)
+            key = submit_job(world, action, lineage=lineage)
         except InputError:
             raise
         except (MeshError, NoRoomError) as error:  # Inputs are missing, or do not fit.
@@ -69,6 +79,7 @@ class JobClient:
             log = JobLog(key, world.host(action.source).id, world.now, 0, action.name)
             log.refusal = (world.now, error.code)
             world.recorder.jobs[key] = log
+        self._lineages.setdefault(key, lineage)
         self._submitted.setdefault(key, (action, number))
         return key
 
@@ -104,7 +115,8 @@ class JobClient:
         if view is None or attempt is None:
             return ""
         try:
-            stored_job(world.seed, submit, number, partial(world.store, host.name), NodeId)
+            store = partial(world.store, host.name)
+            stored_job(world.seed, submit, number, store, NodeId, lineage=self._lineages[key])
         except NoRoomError:
             return ""
         key = world.recorder.job_key(attempt, host.id)

@@ -27,6 +27,7 @@ from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, Instant, JobId
 from sim.engine.host import Host
+from sim.engine.modelled_listings import record_listing
 from sim.engine.random_streams import random_fraction
 from sim.engine.repeated_bytes import (
     HASHED_BYTES_MAX,
@@ -39,9 +40,6 @@ from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
 """Maximum number of bytes read from a modelled checkpoint, which is always much smaller."""
-
-OUTPUT_BYTES = 64
-"""Size of a modelled output whose command sets none, which is that of a BLAKE2b hash."""
 
 VARYING = ("varying",)
 """The command of a modelled shard whose output is different in every run."""
@@ -312,12 +310,8 @@ class HostWorkers(ModelledWorkers):
         return hashlib.blake2b(output + mark.encode()).digest()
 
     def listing(self, file: OutputFile) -> bytes:
-        listing = super().listing(file)
-        equivalents = self._simulator.recorder.equivalents
-        if expected := equivalents.get(file.cid):
-            usual = OutputFile(file.name, expected, OUTPUT_BYTES)
-            equivalents[cid_of(listing)] = cid_of(listing_of([usual]))
-        return listing
+        record_listing(self._simulator.recorder.equivalents, file)
+        return super().listing(file)
 
     def _varied(self, shard: RunShard, output: bytes) -> bytes:
         """Return a correct run's output, and record which expected output it is equivalent to."""

@@ -30,6 +30,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     ReportJob,
+    ShardFinished,
     SkyVersionsHeld,
     TimerFired,
 )
@@ -44,6 +45,7 @@ from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
 from sim.engine.host import Commit, EventBacklog, Host, SkewedClock
 from sim.engine.medium import Link, LinkChannel, Transmission
+from sim.engine.modelled_listings import record_listing
 from sim.engine.random_streams import random_bits
 from sim.engine.trace import Trace
 
@@ -499,4 +501,6 @@ class Simulator(ABC):
         if host.node is not None and host.node.blobs.is_outdated(effect):
             return
         for event in perform_disk_effects([effect], host.blobs):
+            if type(event) is ShardFinished and event.to_publish:
+                record_listing(self.recorder.equivalents, event.to_publish[0])
             self.post(host, event)

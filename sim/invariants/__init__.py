@@ -38,6 +38,7 @@ from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.removals import RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
+from sim.invariants.reuse import ReusedOutputs
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
 from sim.invariants.sky import SkyAgreement
@@ -66,6 +67,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     ChildResults,
     ReplicationSafety,
     StageInputs,
+    ReusedOutputs,
     CheckpointOwnership,
     FetchRetries,
     DamageContainment,

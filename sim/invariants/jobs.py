@@ -393,6 +393,8 @@ class StageInputs(Invariant):
         for index, row in enumerate(job.shards):
             if row.phase is not Phase.OFFERED and index not in job.gangs:
                 continue
+            if row.reused:  # It gets no inputs, and `ReusedOutputs` checks those that it had.
+                continue
             key = (host.id, (job.name, index, row.epoch))
             if (
                 index in job.gangs

@@ -105,8 +105,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
-        case Submit() if action.id or action.varying or action.strict:
-            return f"`id`, `strict` and `varying` need modelled clients{_HEAP}"
+        case Submit() if action.id or action.varying or action.strict or action.reuse:
+            return f"`reuse`, `id`, `strict` and `varying` need modelled clients{_HEAP}"
         case Submit() if action.outputs_of:
             return f"a job with `outputs_of` needs a modelled client{_HEAP}"
         case Submit() if action.published:

@@ -47,6 +47,7 @@ from sim.scenario.actions import (
 )
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key, under_key
+from sim.scenario.lineage import reuse_mistakes
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
@@ -404,7 +405,7 @@ _NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or
 
 _DETERMINED_KEYS = {
     "workflow": "shards published stages gather estimate_s model_bytes input_bytes output_bytes"
-    " varying memory_mb outputs_of",
+    " varying memory_mb outputs_of changed_stages",
     "outputs_of": "shards partial input_bytes",
     "published": "shards input_bytes",
 }
@@ -425,6 +426,7 @@ def _check_submit(job: Submit, prefix: str) -> None:
         ("shards", not (job.shards or job.workflow or job.published or job.outputs_of), _NO_SHARDS),
         ("takes", job.takes and not job.outputs_of, "it needs a job in `outputs_of`"),
         ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
+        *reuse_mistakes(job),
     )
     for key, is_wrong, message in mistakes:
         if is_wrong:

@@ -39,6 +39,7 @@ from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
 from sim.scenario.actions import Publish, Serve, Standing, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.lineage import Lineage, file_key
 from sim.scenario.modelled_files import ModelledFiles, StoreBlob, pattern_of
 from sim.scenario.node_selection import as_names
 from sim.scenario.wfformat import Workflow, read_workflow
@@ -55,6 +56,7 @@ def stored_job(
     store: StoreBlob,
     id_of: Callable[[str], NodeId],
     published: Sequence[ShardSpec] = (),
+    lineage: Lineage | None = None,
 ) -> JobSpec:
     """Pass the files of the run's `number`-th job to `store`, and return the job's spec.
 
@@ -64,20 +66,26 @@ def stored_job(
     Args:
         id_of: Returns the id of the node that has a name.
         published: A shard for each file that matches the pattern of a job with `published`.
+        lineage: The origins of the files of a job with `reuse`.
 
     Raises:
         InputError: "unreadable-file" if the job's workflow cannot be replayed.
     """
-    key = _file_key(submit, number)
+    lineage = lineage or Lineage(file_key(submit, number))
+    key = lineage.first
     if submit.workflow:
         files = ModelledFiles(seed, store, TASK_HASHED_BYTES_MAX)
         spec = workflow_job(workflow_of(submit), files, key, submit.checkpoint_s)
     else:
         files = ModelledFiles(seed, store)
-        inputs = (files.add(submit.input_bytes, key, shard) for shard in range(submit.shards))
+        keys = ((lineage.inputs.get(shard, key), shard) for shard in range(submit.shards))
+        inputs = (files.add(submit.input_bytes, *each) for each in keys)
         first = published or [ShardSpec(cid) for cid in inputs] or [ShardSpec()]
         spec = _staged_job(submit, first, files.add(submit.model_bytes, key, "model"))
-    spec = msgspec.structs.replace(spec, parts=files.parts or UNSET)
+        changed = lineage.programs.items()
+        models = {stage: files.add(submit.model_bytes, by, "model", stage) for stage, by in changed}
+        spec = _with_programs(spec, models)
+    spec = msgspec.structs.replace(spec, parts=files.parts or UNSET, reuse=lineage.earlier or UNSET)
     return _with_settings(spec, submit, id_of(submit.sink), id_of)
 
 
@@ -121,14 +129,19 @@ def job_files(seed: int, submit: Submit, number: int) -> tuple[list[bytes], byte
 
 def each_job_file(seed: int, submit: Submit, number: int) -> Iterator[bytes]:
     """Yield the input file of each shard and then the model file, for the run's `number`-th job."""
-    key = _file_key(submit, number)
+    key = file_key(submit, number)
     for shard in range(submit.shards):
         yield _file(seed, submit.input_bytes, key, shard)[:]
     yield _file(seed, submit.model_bytes, key, "model")[:]
 
 
-def _file_key(submit: Submit, number: int) -> int | str:
-    return f"{submit.id}/{submit.name}" if submit.id else number
+def _with_programs(spec: JobSpec, models: dict[int, Cid]) -> JobSpec:
+    """Return a job in which the given stages, counted from 0, have other programs."""
+    stages = tuple(
+        msgspec.structs.replace(stage, model=models.get(number, stage.model))
+        for number, stage in enumerate(spec.stages, 1)
+    )
+    return msgspec.structs.replace(spec, model=models.get(0, spec.model), stages=stages)
 
 
 def _file(seed: int, size: int, *key: int | str) -> RepeatedBytes:
@@ -154,8 +167,8 @@ def modelled_job(
         raise ScenarioError("this call makes one job: leave out `count`, or use `mesh.submit`")
     if submit.on and id_of is None:
         raise ScenarioError("a job with `on` needs the ids of its nodes: pass `id_of`")
-    if submit.outputs_of:
-        raise ScenarioError("a job with `outputs_of` needs `mesh.submit`")
+    if submit.outputs_of or submit.reuse:
+        raise ScenarioError("a job with `outputs_of` or `reuse` needs `mesh.submit`")
     if submit.workflow or submit.published:
         raise ScenarioError("a job with `workflow` or `published` needs `mesh.submit`")
     spec = _staged_job(submit, [ShardSpec(cid) for cid in inputs], model)

@@ -172,6 +172,11 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The job that this one follows has run again, and has made other files than before.",
             "Submit a new job, since a retry would mix results from both versions.",
         ),
+        "not-reusable": (
+            "The job in `reuse` belongs to another user, or was submitted at another node. "
+            "A libp2p client cannot reuse any.",
+            "Name a job of your own, and submit at the node where that one was submitted.",
+        ),
         "not-retryable": (
             "The job is running or has completed, or it has had too many attempts.",
             "Wait until it has failed, cancel it, or submit it with a new id.",

@@ -32,6 +32,12 @@ JOBS = (
     Limit("memory that a node offers", "meshd.host:MEMORY_MB_MAX", "MiB", "bad-config"),
     Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
     Limit("ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"),
+    Limit(
+        "incomplete jobs through which `reuse` looks",
+        "meshd.scheduler.jobs:REUSED_JOBS_MAX",
+        "",
+        "",
+    ),
     Limit("attempts at one job", "meshd.scheduler.jobs:ATTEMPTS_MAX", "", "not-retryable"),
     Limit(
         "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",

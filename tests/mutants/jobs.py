@@ -55,7 +55,7 @@ def result_stored_before_persisted(original):
     return stored
 
 
-@mutant("a message from an older lease epoch is accepted", coordinating, "_refusal")
+@mutant("a message from an older lease epoch is accepted", coordinating, "lease_refusal")
 def no_lease_epoch_check(original):
     def refusal(job, source, message):
         code = original(job, source, message)

@@ -18,6 +18,7 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import with_predecessor
+from meshd.daemon.handlers.job_reuse import resolve_reuse, reuse_warnings
 from meshd.daemon.handlers.job_sizes import check_sizes, outdated_names, size_warnings
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.security import find_operator
@@ -97,6 +98,7 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec) or _size_faults(context, spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
+    spec = resolve_reuse(context, spec)
     return _resolve_placement(spec, context.node.trust.policy, context.clock.now())
 
 
@@ -288,7 +290,7 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     """Return warnings about nodes that cannot honour a job's keys: its memory, or newer ones."""
     is_sized = any(work.limits.size != (1, 0) for work in spec.works)
     sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
-    return _guardian_warnings(context, spec) + sizes
+    return _guardian_warnings(context, spec) + sizes + reuse_warnings(context, spec)
 
 
 def _guardian_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:

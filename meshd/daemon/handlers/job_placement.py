@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
 from meshd.daemon.api.schema.jobs import (
@@ -20,9 +20,16 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_passes import describe_pass
+from meshd.daemon.handlers.job_reuse import (
+    forecast_reuse,
+    resolve_reuse,
+    reuse_warnings,
+    with_followed_inputs,
+)
 from meshd.daemon.handlers.job_waits import counted
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.dry_run import DryRun, PlannedRun
+from meshd.scheduler.jobs.coordinator.reuse_forecast import remainder
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.placement.candidates import NEVER_NS, Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
@@ -106,10 +113,44 @@ class PlacementApi:
         """
         context = self._context
         spec = read_spec(context, request.spec)
-        given = request.sizes if isinstance(request, PlanJobRequest) else {}
-        given = given | {cid_of(data): len(data) for data in request.blobs}
-        sizes = {cid: given.get(cid, context.blobs.size(cid)) for cid in spec.cids}
-        return JobPlanner(context, spec, sizes).plan()
+        return JobPlanner(context, spec, _blob_sizes(context, spec, request)).plan()
+
+
+def _blob_sizes(
+    context: DaemonContext, spec: JobSpec, request: SubmitJobRequest
+) -> dict[Cid, int | None]:
+    given = request.sizes if isinstance(request, PlanJobRequest) else {}
+    given = given | {cid_of(data): len(data) for data in request.blobs}
+    return {cid: given.get(cid, context.blobs.size(cid)) for cid in spec.cids}
+
+
+async def plan_reuse(context: DaemonContext, spec: JobSpec, request: SubmitJobRequest) -> JobPlan:
+    """Plan the shards that would run in spite of `reuse`, and say why each would."""
+    sizes = _blob_sizes(context, spec, request)
+    spec, names = await with_followed_inputs(context, spec, request.input_names)
+    spec = resolve_reuse(context, spec)  # The earlier job may have been removed meanwhile.
+    reasons = forecast_reuse(context, spec, names)
+    numbers = list(reasons)
+    if numbers:
+        plan = JobPlanner(context, remainder(spec, numbers), sizes, numbers).plan()
+    else:
+        plan = JobPlan(
+            name=spec.name,
+            at=format_time(context.clock.now()),
+            took_ms=0.0,
+            in_time=True,
+            energy_j=None,
+            remarks=[],
+            shards=[],
+            others=[],
+        )
+    for shard in plan.shards:
+        shard.runs_because = reasons[shard.shard]
+    plan.reused = [number for number in range(len(spec.shards)) if number not in reasons]
+    plan.remarks += reuse_warnings(context, spec)
+    if plan.reused:
+        plan.remarks.append("a reused shard runs after all if its node has evicted a needed output")
+    return plan
 
 
 def excluded(
@@ -160,10 +201,15 @@ class JobPlanner:
 
     Args:
         sizes: The size of each of the job's blobs, or None where it is unknown.
+        numbers: The number to show for each shard, if `spec` is only a part of a job.
     """
 
     def __init__(
-        self, context: DaemonContext, spec: JobSpec, sizes: Mapping[Cid, int | None] | None = None
+        self,
+        context: DaemonContext,
+        spec: JobSpec,
+        sizes: Mapping[Cid, int | None] | None = None,
+        numbers: Sequence[int] = (),
     ) -> None:
         self._sizes = sizes or dict.fromkeys(spec.cids)
         self._context = context
@@ -172,7 +218,7 @@ class JobPlanner:
         self._names = context.names
         broker = context.node.scheduler.coordinator.broker
         self._dry_run = DryRun(broker, spec, self._sizes, partial(assess_nodes, context), now)
-        self._shards = self._dry_run.shards
+        self._shards = [numbers[i] if numbers else i for i in self._dry_run.shards]
         self._runs = self._dry_run.runs
 
     def plan(self) -> JobPlan:
@@ -217,8 +263,8 @@ class JobPlanner:
     def _planned(self, row: int) -> PlannedShard:
         shard = self._shards[row]
         run = self._runs.get(row)
-        is_copy = row != shard
-        stage = self._spec.stage_name(self._spec.shards[shard])
+        is_copy = row >= len(self._spec.shards)
+        stage = self._spec.stage_name(self._spec.shards[self._dry_run.shards[row]])
         if run is None:
             return PlannedShard(shard=shard, copy=is_copy, stage=stage, why="no node takes it now")
         return PlannedShard(

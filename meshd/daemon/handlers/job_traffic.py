@@ -32,7 +32,7 @@ def measured_traffic(
     done = [row for row in view.rows if row.phase in (Phase.FINISHED, Phase.DELIVERED)]
     runs = [(row, read_receipt(row.receipt)) for row in done if row.receipt]
     byte_hops = sum(row.byte_hops + receipt.input_byte_hops for row, receipt in runs)
-    shards = view.rows[: view.size]
+    shards = [row for row in view.rows[: view.size] if not row.reused]
     unsigned = sum(row.phase is Phase.DELIVERED and row.receipt is None for row in shards)
     unknown = [f"{counted(unsigned, 'shard')} without a receipt at this node"] if unsigned else []
     if not router.geometry.names:

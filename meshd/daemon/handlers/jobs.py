@@ -166,7 +166,7 @@ class JobsApi(JobResults):
             MeshError: "no-receipts" if the job's shards ran in child jobs.
         """
         view = self._find(job)
-        rows = (view.rows[shard] for shard in view.result_shards)
+        rows = (view.rows[shard] for shard in view.result_shards if not view.rows[shard].reused)
         is_unsigned = any(row.phase is Phase.DELIVERED and row.receipt is None for row in rows)
         if self._context.node.roll_calls and is_unsigned and not view.row.copies:
             message = (
@@ -512,6 +512,7 @@ class JobsApi(JobResults):
             wait=wait,
             led_by=self._other_leader(view) if is_running else None,
             outputs_of=row.spec.outputs_of.job if row.spec.outputs_of else None,
+            reused=sum(bool(each.reused) for each in view.rows) if row.reuses else 0,
             cancelled_by=describe_requester(self._context, by) if by else None,
             warnings=list(row.warnings or ()),
         )
@@ -566,6 +567,7 @@ class JobsApi(JobResults):
             next_pass=next_pass,
             expected_at=None if expected_at is None else format_time(expected_at),
             backup=view.is_backup(shard.index),
+            reused=bool(view.rows[shard.shard].reused),
             note=describe_hand_back(job.watches[shard.index].setbacks, directory) if job else "",
             wait=wait,
         )

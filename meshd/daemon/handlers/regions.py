@@ -15,7 +15,7 @@ from meshd.daemon.api.schema.jobs import JobPlan, PlanJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job
-from meshd.daemon.handlers.job_placement import PlacementApi
+from meshd.daemon.handlers.job_placement import PlacementApi, plan_reuse
 from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
 from meshd.daemon.plan_horizon import plan_until
 from meshd.daemon.predictions import predictions_of
@@ -101,7 +101,10 @@ class RegionsApi:
         context = self._context
         spec = read_spec(context, request.spec)
         await plan_until(context, context.clock.now() + round(spec.deadline_s * SECOND))
-        plan = PlacementApi(context).plan(request)
+        if spec.reuse:
+            plan = await plan_reuse(context, spec, request)
+        else:
+            plan = PlacementApi(context).plan(request)
         starts = [row.starts_ms for row in plan.shards if row.starts_ms is not None]
         if starts:
             at = parse_time(plan.at) + round(min(starts) * MILLISECOND)

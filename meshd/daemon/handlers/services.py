@@ -101,6 +101,8 @@ class ServicesApi:
         if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
             message = "a service must be one shard with no input or stages: its input is its state"
             raise InputError("bad-service", message)
+        if spec.reuse:
+            raise InputError("bad-service", "a service cannot have 'reuse': every turn has to run")
         if spec.publish or spec.speculate:
             message = "a service cannot have 'publish' or 'speculate': a turn's output is its state"
             raise InputError("bad-service", message)

@@ -372,6 +372,8 @@ def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str
             "a standing job must be one shard with no input, stages, verify or placement, and with "
             "at most 63 environment variables: each node runs it alone, on its own files"
         )
+    if spec.reuse:
+        return "a standing job cannot have 'reuse': it already runs only once for each file"
     if spec.publish or spec.speculate:
         return "a standing job cannot have 'publish' or 'speculate': its results go to this node"
     fault = name_fault(request.pattern.rstrip("/"))

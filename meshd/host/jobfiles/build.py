@@ -73,6 +73,8 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
         spec["accelerator"] = accelerator
     if job.keep_going:
         spec["keep_going"] = True
+    if job.reuse is not None:
+        spec["reuse"] = job.reuse
     if job.retries != RETRIES:
         spec["retries"] = job.retries
     if job.publish is not None:

@@ -277,6 +277,8 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     """The function's arguments, which are divided into `shards` batches. Not for job files."""
     requirements: Any = ()
     """Packages for a function, or for a command that starts with "python". Not for job files."""
+    reuse: Annotated[str, Meta(min_length=1, max_length=40)] | None = None
+    """The id of an earlier job. A shard that it has finished with the same key is not run again."""
 
     @property
     def works(self) -> dict[str, WorkSpec]:

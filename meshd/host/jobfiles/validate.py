@@ -115,12 +115,14 @@ def _whole_spec_faults(spec: JobSpec) -> Iterator[tuple[str, str]]:
     elif len(spec.shards) > SHARDS_MAX and not _is_divisible(spec):
         message = (
             f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only "
-            "without stages, verify, live output, publish, published inputs, placement.nodes or "
-            "placement.spread, and only in a lattice; submit several jobs"
+            "without stages, verify, live output, publish, reuse, published inputs, "
+            "placement.nodes or placement.spread, and only in a lattice; submit several jobs"
         )
         yield "shards", message
     if spec.publish and spec.piped:
         yield "publish", "it has 'publish', but piped shards have no output to publish"
+    if spec.reuse and spec.piped:
+        yield "reuse", "it has 'reuse', but piped shards have no output to reuse"
     if spec.speculate and spec.piped:
         yield "speculate", "it has 'speculate', but a piped shard cannot have a backup copy"
     if spec.environments and not spec.python:

@@ -21,16 +21,19 @@ from meshd.core import (
     CloseBlob,
     Effect,
     Event,
+    FlushBlobs,
     LoadBlob,
     OpenBlob,
     PayloadOffered,
     PieceWritten,
     ReadBlob,
+    RecallOutput,
     ReleaseBlob,
     Started,
     WriteBlob,
 )
 from meshd.core.ports import BlobPort, BlobUnreadable, StoreBlocked
+from meshd.network.blobs.recall import recall_output
 from protocols.blob import Chunk, Missing, Pending
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
@@ -41,7 +44,9 @@ from protocols.types import Cid
 BLOB_PORT = "blob"
 """Packet port that carries blob requests and blob pieces."""
 
-DiskEffect: TypeAlias = OpenBlob | CloseBlob | WriteBlob | ReadBlob | LoadBlob | ReleaseBlob
+DiskEffect: TypeAlias = (
+    OpenBlob | CloseBlob | WriteBlob | ReadBlob | LoadBlob | ReleaseBlob | FlushBlobs | RecallOutput
+)
 """Any effect that a driver must execute against the blob store."""
 
 DISK_EFFECTS = get_args(DiskEffect)
@@ -84,6 +89,11 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
             store.close(cid, keep=keep)
         case ReleaseBlob(cid=cid):
             store.release(cid)
+        case FlushBlobs() if store.has_unflushed:
+            with suppress(StoreBlocked):  # They are only cache entries.
+                store.flush()
+        case RecallOutput():
+            return [recall_output(effect, store)]
     return []
 
 

@@ -78,6 +78,8 @@ TAGS: dict[type, str] = {
     core.StopShard: "StopShard",
     core.OpenBlob: "OpenBlob",
     core.CloseBlob: "CloseBlob",
+    core.FlushBlobs: "FlushBlobs",
+    core.RecallOutput: "RecallOutput",
     core.ReadBlob: "ReadBlob",
     core.WriteBlob: "WriteBlob",
     core.ReleaseBlob: "ReleaseBlob",

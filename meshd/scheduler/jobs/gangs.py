@@ -32,6 +32,8 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
     placement = spec.placement
     if spec.verify != "none" or placement.region or placement.sunlit or placement.spread:
         return {}
+    if spec.reuse:  # A shard is placed only once its key is known, which needs its inputs.
+        return {}
     if any(work.image or work.limits.size != spec.limits.size for work in spec.works):
         return {}
     groups: dict[int, list[int]] = {}

@@ -344,7 +344,8 @@ def _lacks_receipts(view: JobView, is_led: bool) -> bool:
     """
     if view.row.copies or view.results < view.size:
         return not is_led
-    return any(row.phase is Phase.DELIVERED and row.receipt is None for row in view.rows)
+    rows = (each.row for each in view.shards if not view.rows[each.shard].reused)
+    return any(row.phase is Phase.DELIVERED and row.receipt is None for row in rows)
 
 
 def add_measured(total: float | None, amount: float | None) -> float | None:

@@ -17,6 +17,7 @@ from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import (
     EPOCH_LIMIT,
     NANOSECONDS_MAX,
+    Cid_,
     Job_,
     Name,
     Nanoseconds,
@@ -132,7 +133,7 @@ class Following(msgspec.Struct, frozen=True, array_like=True):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 10
+    optional_items = 11
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -168,6 +169,13 @@ class JobRow(LastFieldOptional, frozen=True):
     """The client's warnings about the job's inputs, or None if there were none."""
     following: Following | None = None
     """The state of the wait for the job in `spec.outputs_of`, or None if there is no such job."""
+    reuse: Job_ | None = None
+    """The `reuse` of `spec` while the row is encoded (see `encode_job_row`); else None."""
+
+    @property
+    def reuses(self) -> bool:
+        """Whether the job takes outputs from an earlier job, or from its own earlier attempts."""
+        return bool(self.spec.reuse or (self.retry_of and self.spec.keep_going))
 
     @property
     def is_restored(self) -> bool:
@@ -195,6 +203,20 @@ class JobRow(LastFieldOptional, frozen=True):
         return self.sinks[-1] if self.sinks else self.spec.sink or self.home or default
 
 
+class CachedRun(msgspec.Struct, frozen=True, array_like=True):
+    """The fact that a shard with a certain key (see `shard_keys`) has had a certain output."""
+
+    key: Annotated[bytes, msgspec.Meta(max_length=64)]
+    output: Cid_
+    out_files: OutFiles | None
+    node: Node_
+    """The node that has the output, unless it has evicted it."""
+    votes: Tally
+    """Number of different nodes that have agreed on the output."""
+    folder: Annotated[str, msgspec.Meta(max_length=255)]
+    """The name under which the files that `output` lists were published, or "" for no listing."""
+
+
 class ShardRow(LastFieldOptional, frozen=True):
     """The persistent state of one shard or verification copy, including its lease.
 
@@ -202,7 +224,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 5
+    optional_items = 7
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -236,6 +258,10 @@ class ShardRow(LastFieldOptional, frozen=True):
     """The transfers that brought the blobs of the shard's runs to their nodes, or None."""
     maker: Node_ | None = None
     """The node that has published the files of a delivered listing, or None if that is unknown."""
+    run: CachedRun | None = None
+    """The row's latest accepted or reused run. A job without stages or copies needs no record."""
+    reused: bool | None = None
+    """True if the shard takes the output of `run` and is not run itself, otherwise None."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -244,6 +270,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 
     def offered(self, holder: NodeId, **changes: object) -> ShardRow:
         """Return a copy of the row that is offered to `holder` under the next epoch."""
+        changes = {"reused": None, **changes}
         return self.to(
             Phase.OFFERED, epoch=min(self.epoch + 1, EPOCH_LIMIT), holder=holder, **changes
         )
@@ -257,7 +284,9 @@ class ShardRow(LastFieldOptional, frozen=True):
         """Return a copy of the row that waits for a node again, without a holder or an output."""
         made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None, "out_files": None}
         replaced = min(replaced, TALLY_LIMIT)
-        return self.to(Phase.WAITING, holder=None, maker=None, replaced=replaced, **made)
+        return self.to(
+            Phase.WAITING, holder=None, maker=None, reused=None, replaced=replaced, **made
+        )
 
     def delivered(self, stored: ResultStored) -> ShardRow:
         """Return a copy of the row that is marked as delivered, with the output the sink stored.
@@ -411,6 +440,9 @@ def encode_job_row(row: JobRow) -> bytes:
     """Encode a job row with its reservations beside its job, so that release 0.4.0 can read it."""
     reserved = reservations_of(row.spec)
     plain = msgspec.structs.replace(row, spec=without_reservations(row.spec), reserved=reserved)
+    if row.spec.reuse:  # A leader of an earlier release ignores it, and runs every shard.
+        spec = msgspec.structs.replace(plain.spec, reuse=msgspec.UNSET)
+        plain = msgspec.structs.replace(plain, spec=spec, reuse=row.spec.reuse)
     return msgspec.msgpack.encode(shortened(plain))
 
 
@@ -418,7 +450,9 @@ def decode_job_row(data: bytes) -> JobRow:
     """Decode what `encode_job_row` has encoded. A job of release 0.4.0 reserves nothing."""
     row = job_rows.decode(data)
     spec = with_reservations(row.spec, row.reserved)
-    return msgspec.structs.replace(row, spec=spec, reserved=None)
+    if row.reuse:
+        spec = msgspec.structs.replace(spec, reuse=row.reuse)
+    return msgspec.structs.replace(row, spec=spec, reserved=None, reuse=None)
 
 
 def read_job_row(data: bytes) -> JobRow:

@@ -128,6 +128,12 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     """The prefix under which the job's outputs are published on the nodes that made them."""
     publish_copies: Literal[1, 2] | UnsetType = UNSET
     """Number of nodes that hold each published output. The default is 1."""
+    reuse: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """The id or name of an earlier job, whose files this job has and whose shards it reuses."""
+    changed_inputs: tuple[Annotated[int, Meta(ge=0)], ...] | UnsetType = UNSET
+    """The shards, from 0, whose inputs differ from those of the job in `reuse`."""
+    changed_stages: tuple[Annotated[int, Meta(ge=1)], ...] | UnsetType = UNSET
+    """The stages, from 1, whose programs differ from those of the job in `reuse`."""
 
     @property
     def shards_in_all(self) -> int:

@@ -184,3 +184,14 @@ async def test_the_list_of_files_shows_a_user_only_the_listings_of_their_own_job
     for token, shown in ((alice, ("completed", 1)), (bob, ("unknown", 0))):
         (job,) = (await shared.ask(token, "GET", "/files?jobs=yes")).json()["jobs"]
         assert (job["status"], len(job["outputs"])) == shown
+
+
+async def test_a_user_reuses_only_their_own_jobs(fast_group):
+    shared = await SharedDaemon(fast_group).start()
+    alice = shared.token("work")
+    await complete(shared, alice, "job-a")
+    await complete(shared, alice, "job-b", reuse="job-a")
+    assert shared.daemon.api.jobs.get("job-b").reused == 1
+    for rights, code in ((("work",), "unknown-job"), (("work", "manage"), "not-reusable")):
+        other = shared.token(*rights)
+        assert await shared.outcome(other, "jobs", "job-c", **ECHO, reuse="job-a") == code

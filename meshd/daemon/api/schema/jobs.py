@@ -222,6 +222,8 @@ class JobSummary(msgspec.Struct):
     """Identity of the job that this one follows, or null. Until that has completed, `shards` counts
     those for one output, and `deadline` is the latest that it can become.
     """
+    reused: int
+    """Number of shards that take the output of an earlier run instead of running."""
 
 
 class RetriedJob(JobSummary):
@@ -356,6 +358,8 @@ class ShardStatus(msgspec.Struct):
     """Human-readable note if the shard has made way for urgent work or an outage; else empty."""
     wait: ShardWait | None = None
     """The reason why the shard waits; null if it runs or is over, or another node leads the job."""
+    reused: bool = False
+    """Whether the shard takes the output of an earlier run instead of running."""
 
 
 class JobDetail(JobSummary):
@@ -598,6 +602,8 @@ class PlannedShard(msgspec.Struct, kw_only=True):
     """The first pass that the shard would wait for; null if it needs none."""
     why: str
     """Human-readable reason for the choice of node."""
+    runs_because: str = ""
+    """Human-readable reason why the shard is not reused; empty in a job without `reuse`."""
 
 
 class JobPlan(msgspec.Struct):
@@ -627,6 +633,8 @@ class JobPlan(msgspec.Struct):
     """
     traffic: JobTraffic | None = None
     """The predicted traffic of the runs that can be placed."""
+    reused: list[int] = []
+    """The shards that would not run because of `reuse`. They are not in `shards`."""
 
 
 # --- services -------------------------------------------------------------------------------------

@@ -108,6 +108,10 @@ class Conditions:
         shard = job.shard_of(number)
         if job.is_backup(number) or shard in job.outputs:
             return Wait(Awaited.OTHER_RUNS)
+        if job.shards[shard].reused and job.consumers[shard]:
+            return Wait(Awaited.CONSUMERS)
+        if job.reuse and (run := job.reuse.set_aside.get(shard)):
+            return Wait(Awaited.ACCEPTANCE, run.node)
         if not stages.may_start(job, number):
             return Wait(Awaited.STAGE)
         if absent := job.claims.absent.get(number):

@@ -20,12 +20,10 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobFailed,
     BlobStored,
-    BlobWanted,
     Effect,
     JobSubmitted,
     Note,
     OutputsResolved,
-    OwnerKind,
     PayloadLost,
     ReportJob,
 )
@@ -39,7 +37,9 @@ from meshd.scheduler.jobs.coordinator.backups import Backups
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries, mark_delivered
 from meshd.scheduler.jobs.coordinator.dispatcher import BATCHED, ShardDispatcher
+from meshd.scheduler.jobs.coordinator.fencing import lease_refusal
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.job_blobs import JobBlobs
 from meshd.scheduler.jobs.coordinator.job_log import JobLog
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.leases import Leases
@@ -95,7 +95,6 @@ from protocols.job import (
     Accept,
     Bid,
     Finished,
-    Leased,
     Overdue,
     Renew,
     Requester,
@@ -105,7 +104,7 @@ from protocols.job import (
     Yield,
 )
 from protocols.packet_labels import PacketLabel
-from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 JOBS_MAX = 10_000
 """Maximum number of running jobs that one node coordinates at a time."""
@@ -169,8 +168,7 @@ class JobCoordinator:
         self._starts = FollowerStarts(self.store, replicator, rng)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
-        self._fetching: dict[Cid, dict[JobId, None]] = {}
-        """The jobs that await their first fetch of each blob. A failed repair ends no job."""
+        self._blobs = JobBlobs(me, holds, replicator, self._leases.checkpoints)
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self._splitter = (
             None
@@ -236,7 +234,7 @@ class JobCoordinator:
                 self._grants.await_claims(job, now)
                 for shard, _ in job.rows_held():
                     job.timers.set(shard, now + RESTORED_NS, job.deadline)
-                effects += [*self._hold_blobs(job), *self._leases.checkpoints.restore(job)]
+                effects += [*self._blobs.hold(job), *self._leases.checkpoints.restore(job)]
                 effects.append(ReportJob(job.name, "restored"))
                 if not self._replicator.is_replicated(job.name):
                     effects += self._replicator.replicate(job, now, accepted=True)
@@ -324,7 +322,7 @@ class JobCoordinator:
         if not self._replicator.is_replicated(job.name) and not is_strict:
             effects.append(ReportJob(job.name, "accepted"))
         # Send the offers first, because running the shards takes longer than replicating the job.
-        return [*effects, *self._hold_blobs(job), *self._advance(job, now), *replicated]
+        return [*effects, *self._blobs.hold(job), *self._advance(job, now), *replicated]
 
     def on_outputs(self, event: OutputsResolved, now: Instant) -> list[Effect]:
         """Start a job with the outputs of its predecessor, or fail it."""
@@ -366,7 +364,7 @@ class JobCoordinator:
             self.on_load_changed(source, now)
         if job is not None and source == job.sink:
             self._sink_failover.on_heard(job, now)
-        refusal = _refusal(job, source, message)
+        refusal = lease_refusal(job, source, message)
         if job is None or refusal:
             note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
             if isinstance(message, Accept | Finished):
@@ -396,7 +394,7 @@ class JobCoordinator:
             self.broker.transfer_costs.set_size(finished.output, finished.output_bytes)
             for archive in finished.out_files or ():
                 self.broker.transfer_costs.set_size(archive, finished.out_files_bytes or 0)
-        if row.phase is not Phase.FINISHED and not row.resumed_ns:
+        if row.phase is not Phase.FINISHED and not row.resumed_ns and not row.reused:
             work = job.row.spec.work(shard)
             self._backups.on_finished(job, node, finished, now)
             self._loads.on_ran(node, sort_of(work), claimed_ns(work, shard), finished.wall_ns, now)
@@ -418,7 +416,7 @@ class JobCoordinator:
         effects: list[Effect] = []
         for lease in renew.leases:
             job = self.store.jobs.get(lease.job)
-            refusal = _refusal(job, source, lease)
+            refusal = lease_refusal(job, source, lease)
             if job is None or refusal:
                 effects += self._grants.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
@@ -434,7 +432,7 @@ class JobCoordinator:
     def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:
         """Discard a result that lacks a valid receipt, and reassign its shard to another node."""
         job = self.store.jobs.get(finished.job)
-        if job is None or _refusal(job, source, finished):
+        if job is None or lease_refusal(job, source, finished):
             return []
         if job.shards[finished.shard].phase not in (Phase.OFFERED, Phase.HELD):
             return []
@@ -457,7 +455,11 @@ class JobCoordinator:
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
         node = proposal.node
-        if job is None or _refusal(job, source, proposal) or not job.allows(JobEvent.LEASE_GRANTED):
+        if (
+            job is None
+            or lease_refusal(job, source, proposal)
+            or not job.allows(JobEvent.LEASE_GRANTED)
+        ):
             return []
         spec = job.row.spec
         shard = job.spec_of(number)
@@ -529,7 +531,7 @@ class JobCoordinator:
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
-        self._fetching.pop(stored.cid, None)
+        self._blobs.on_fetch_ended(stored.cid)
         return self._leases.checkpoints.on_blob_stored(stored.cid, now)
 
     def on_blob_failed(self, failed: BlobFailed, now: Instant) -> None:
@@ -538,7 +540,7 @@ class JobCoordinator:
         The job ends at the next timer, once all of its requests for blobs have been made.
         """
         self._leases.checkpoints.on_blob_failed(failed.cid)
-        for name in self._fetching.pop(failed.cid, ()):
+        for name in self._blobs.on_fetch_ended(failed.cid):
             job = self.store.jobs.get(name)
             if job and job.running and failed.code == "blob-missing":
                 job.fail(DAMAGED if self._damage.was_damaged(failed.cid) else failed.code)
@@ -616,7 +618,7 @@ class JobCoordinator:
                 self.queue.remove(job, now)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
-                self._release_blobs(job)
+                self._blobs.release(job)
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
                 return [*dropped, *self._end_children(job, now)]
             case QuorumLost():
@@ -686,7 +688,7 @@ class JobCoordinator:
         effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
         effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
         return (
-            [*effects, *self._hold_blobs(job), *self._advance(job, now)] if job.running else effects
+            [*effects, *self._blobs.hold(job), *self._advance(job, now)] if job.running else effects
         )
 
     def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
@@ -698,20 +700,22 @@ class JobCoordinator:
 
     def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """End the job if it has completed or failed; otherwise place its waiting shards if due."""
-        effects = self._settle(job, now)
+        effects = self._leases.reuse.review(job, job.reuse, now) if job.reuse else []
+        effects += self._settle(job, now)
         if (search_at := job.search_at) is None or search_at > now:
             return effects
         self._grants.review_absent(job, now)
         effects += self._leases.setbacks.review_inputs(job, now)
         if job.failure_code or job.is_exhausted:
             return persist_first([*effects, *self._settle(job, now)])
-        if self._splitter and self._splitter.takes(job):
+        has_reused = bool(job.reuse and job.reuse.expected)
+        if self._splitter and not has_reused and self._splitter.takes(job):
             self.queue.remove(job, now)
             self._sink_failover.on_result_waiting(job, now)
             effects += self._splitter.advance(job, now)
             return persist_first([*effects, *self._settle(job, now)])
         effects += self._dispatcher.place(job, now)
-        if job.unplaceable_count and job.waiting and not can_split(job.row.spec):
+        if job.unplaceable_count and job.waiting and (has_reused or not can_split(job.row.spec)):
             effects += self.scout.search(job.row.spec.placement, now, now, now + job.next_run_ns)
         has_failed = job.failure_code == BAD_FUNCTION
         return persist_first([*effects, *(self._settle(job, now) if has_failed else [])])
@@ -738,28 +742,6 @@ class JobCoordinator:
 
     def _has_revoked_origin(self, job: ActiveJob) -> bool:
         return self._is_revoked(job.row.home or self._me)
-
-    def _hold_blobs(self, job: ActiveJob) -> list[Effect]:
-        """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
-        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
-        guardians = self._replicator.members_of(job.name)
-        source, *others = [node for node in guardians if node != self._me] or [self._me]
-        blobs = job.blobs
-        self.holds.declare(OwnerKind.JOB, job.name, blobs)
-        for cid in blobs:
-            self._fetching.setdefault(cid, {})[job.name] = None
-        return [
-            BlobWanted(cid, source, lifetime_ns, others=tuple(others), owner=OwnerKind.JOB)
-            for cid in blobs
-        ]
-
-    def _release_blobs(self, job: ActiveJob) -> None:
-        for cid in job.blobs if self._fetching else ():
-            self._fetching.get(cid, {}).pop(job.name, None)
-            if not self._fetching.get(cid):
-                self._fetching.pop(cid, None)
-        self.holds.release(OwnerKind.JOB, job.name)
-        self._leases.checkpoints.release_all(job)
 
     def _end(
         self,
@@ -793,26 +775,5 @@ class JobCoordinator:
             effects += self._grants.release(job, shard, code, now)
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
-        self._release_blobs(job)
+        self._blobs.release(job)
         return [*effects, *self._end_children(job, now)]
-
-
-def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:
-    """Return the code with which a message about a shard is rejected, or "" if it is valid.
-
-    This is the fencing check: the message must carry the row's current epoch and come from the node
-    entitled to send it, which is the lease holder or the sink.
-    """
-    if job is None:
-        return "unknown-job"
-    if job.has_ended:
-        return JOB_ENDED
-    if message.shard >= len(job.shards):
-        return "unknown-shard"
-    row = job.shards[message.shard]
-    if message.epoch != row.epoch:
-        return "stale-epoch"
-    is_of_sink = isinstance(message, ResultStored | ResultUnavailable)
-    if is_of_sink and job.consumers[job.shard_of(message.shard)]:
-        return "unknown-shard"  # An intermediate output goes to other shards, never to the sink.
-    return "" if source == (job.sink if is_of_sink else row.holder) else "not-the-holder"

@@ -20,12 +20,14 @@ from meshd.scheduler.jobs.coordinator.claims import Claims
 from meshd.scheduler.jobs.coordinator.job_log import JobLog
 from meshd.scheduler.jobs.coordinator.lease_timers import LeaseTimers
 from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.reuse_state import ReuseState
 from meshd.scheduler.jobs.coordinator.setback_table import Cause, Setback
 from meshd.scheduler.jobs.coordinator.shard_watch import ShardWatch
 from meshd.scheduler.jobs.coordinator.split import SplitState
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.ready_rows import ReadyRows
-from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.jobs.shard_keys import ShardKeys
+from meshd.scheduler.jobs.states import IDLE, CachedRun, JobRow, JobStatus, JobView, Phase, ShardRow
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.jobspec import JobSpec, ShardSpec
@@ -68,6 +70,7 @@ class ActiveJob:
     state: JobState
     timers: LeaseTimers
     claims: Claims
+    keys: ShardKeys
     _stir: Callable[[], None]
     """Tells the store that the job's next deadline may have changed."""
     announcements: Announcements = field(default_factory=Announcements)
@@ -119,6 +122,8 @@ class ActiveJob:
     """Total size of the blobs that each guardian copies, or 0 if that is small or unknown."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
+    reuse: ReuseState | None = None
+    """The state of the job's reuse of earlier runs, or None if it reuses none."""
     has_met_full_store: bool = False
     """Whether any node has lacked room for the job, without which no row need be searched."""
 
@@ -157,6 +162,7 @@ class ActiveJob:
             log=JobLog(),
             timers=LeaseTimers(shards, stir),
             claims=Claims(stir),
+            keys=ShardKeys(row),
             _stir=stir,
             state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
             count=Counter(shard.phase for shard in shards),
@@ -176,7 +182,10 @@ class ActiveJob:
         shards = self.shards
         idle = (number for number, each in enumerate(shards) if each.phase is Phase.WAITING)
         self.waiting = dict.fromkeys(number for number in idle if not self.is_backup(number))
-        self.gangs = gangs_of(spec) if self.staged else {}
+        if self.row.reuses and not self.has_ended:
+            self.reuse = ReuseState(set(range(len(spec.shards))))
+        # A pipeline is placed before its inputs exist, and so before its keys are known.
+        self.gangs = gangs_of(spec) if self.staged and not self.reuse else {}
         if self.staged:
             self.ready.rank(spec, self.consumers)
         for number in self.waiting:
@@ -282,6 +291,7 @@ class ActiveJob:
         self.apply(JobEvent.CLOSED)
         self.row = row
         self.awaits_acceptance = False
+        self.reuse = None
 
     def fail(self, code: str) -> None:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
@@ -447,13 +457,16 @@ class ActiveJob:
 
     def _accept_output(self, shard: int, output: Cid, files: tuple[Cid, ...] | None) -> None:
         self.outputs[shard] = (output, files)
+        if self.reuse:
+            self.reuse.due.update(self.consumers[shard])
         for consumer in self.consumers[shard]:
             for number in self.copies[consumer]:
                 self.ready.add(number, consumer)
 
     def voting_rule(self, shard: int) -> verification.VotingRule:
         """Return the rule that says how many nodes must agree on this shard's output."""
-        if len(self.copies[shard]) == 1:
+        own = self.shards[shard]
+        if len(self.copies[shard]) == 1 or (own.reused and own.phase is Phase.FINISHED):
             return verification.SINGLE
         return verification.rule_of(self.row.spec.verify)
 
@@ -488,6 +501,25 @@ class ActiveJob:
     def _wait(self, number: int) -> None:
         self.waiting[number] = None
         self.ready.add(number, self.shard_of(number))
+        if self.reuse:
+            self.reuse.due.add(self.shard_of(number))
+
+    def set_aside(self, shard: int, run: CachedRun) -> None:
+        """Keep a waiting shard and its copies from placement, because it reuses an earlier run."""
+        self.put(shard, replace(self.shards[shard], run=run, reused=True))
+        for number in self.copies[shard]:
+            self.waiting.pop(number, None)
+            self.claims.forget(number)
+
+    def take_up(self, shard: int, now: Instant) -> None:
+        """Undo `set_aside`, if it was called for this shard."""
+        if self.shards[shard].reused:
+            self.put(shard, replace(self.shards[shard], reused=None))
+        for number in self.copies[shard]:
+            is_idle = self.shards[number].phase is Phase.WAITING and not self.is_backup(number)
+            if is_idle and number not in self.waiting:
+                self._wait(number)
+                self.place_by(now)
 
     def lease(
         self, number: int, holder: NodeId, *, is_ahead: bool = False, **changes: object

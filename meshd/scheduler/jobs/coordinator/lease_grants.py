@@ -62,6 +62,7 @@ from protocols.job import (
     Offer,
     Release,
 )
+from protocols.jobspec import RunOptions
 from protocols.packet_labels import PacketLabel
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import Duration, Instant, JobId, NodeId
@@ -153,6 +154,20 @@ class LeaseGrants:
                 continue
             effects += self._send_lease(job, offer, now)
         return effects
+
+    def grant_recall(
+        self, job: ActiveJob, shard: int, node: NodeId, options: RunOptions, now: Instant
+    ) -> list[Effect]:
+        """Lease a shard to the node that has its earlier output, which `options` names."""
+        job.watches[shard].on_offered(0, LEASE_NS, None, awaits_input=False)
+        self._deadlines.on_offer(node, now)
+        is_ahead = bool(self._loads.gaps.arrival(node, now))
+        job.lease(shard, node, is_ahead=is_ahead, reused=True)
+        self.extend(job, shard, now)
+        lease_ns = self._deadlines.lease_ns(LEASE_NS) + self._deadlines.thin_allowance_ns(node, now)
+        offer = offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now)
+        bare = replace(offer, model=None, inputs=(), files=(), command=(), state=None, passed=None)
+        return self._send_lease(job, replace(bare, options=options), now)
 
     def _may_offer(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
         """Return whether a node can get a shard's inputs. If not, schedule another attempt."""
@@ -372,6 +387,8 @@ class LeaseGrants:
         phase = job.shards[decline.shard].phase
         if phase not in (Phase.OFFERED, Phase.HELD):
             return []
+        if job.shards[decline.shard].reused:  # The node lacks the output, but may run the shard.
+            return self.reclaim(job, decline.shard, decline.code, now)
         booking = job.watches[decline.shard].booking
         for cid in booking.brought if booking and phase is Phase.OFFERED else ():
             self._router.blob_holders.discard(cid, node)
@@ -395,6 +412,8 @@ class LeaseGrants:
             return []
         self.extend(job, shard, now)
         is_lost = lease.unfed and not job.watches[shard].awaiting_input
+        if is_lost and job.watches[shard].inputs != offers.digest_of_inputs(job, shard):
+            job.watches[shard].on_inputs(None)  # Either message may be the one that arrives.
         return [self._feed(job, shard, now)] if is_lost and stages.may_begin(job, shard) else []
 
     def on_packet_lost(
@@ -446,7 +465,9 @@ class LeaseGrants:
             if (answer := self._on_return(job, node, claim, now)) is not None:
                 return answer
             is_orphan = row.phase is Phase.WAITING and shard in job.claims.awaited
-            if is_orphan and node not in stages.refused(job, shard):
+            # A leader of an earlier release makes pipelines even in a job that reuses outputs.
+            is_stranded = isinstance(claim, Leased) and claim.unfed and shard not in job.gangs
+            if is_orphan and not is_stranded and node not in stages.refused(job, shard):
                 work = job.row.spec.work(job.spec_of(shard))
                 is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
                 may_adopt = job.allows(JobEvent.LEASE_GRANTED) and not is_excluded
@@ -534,7 +555,7 @@ class LeaseGrants:
     def may_return(self, job: ActiveJob, shard: int, now: Instant) -> bool:
         """Return whether a shard's holder may be working behind a gap, on inputs that are known."""
         holder = job.shards[shard].holder
-        if holder is None or shard in job.gangs or job.split is not None:
+        if holder is None or shard in job.gangs or job.split or job.shards[shard].reused:
             return False
         is_known = not job.spec_of(shard).takes or job.watches[shard].inputs is not None
         return is_known and self._deadlines.is_intermittent(holder, now)
@@ -633,6 +654,8 @@ class LeaseGrants:
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
                 job.watches[shard].on_fed()
+                if job.spec_of(shard).takes:
+                    job.watches[shard].on_inputs(offers.digest_of_inputs(job, shard))
                 effects.append(self._feed(job, shard, now))
                 followers = stages.expect_followers(job, shard, now)
                 effects += [self._feed(job, follower, now) for follower in followers]

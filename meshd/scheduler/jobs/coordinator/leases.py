@@ -22,10 +22,11 @@ from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
+from meshd.scheduler.jobs.coordinator.reuse import Reuse
 from meshd.scheduler.jobs.coordinator.setbacks import Damage, Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.states import IDLE, Phase
+from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from protocols.bounds import SHARDS_MAX
@@ -69,6 +70,7 @@ class Leases:
         self.checkpoints = checkpoints = Checkpoints(me, store, replicator, holds, router.pace)
         self.grants = LeaseGrants(me, router, loads, store, replicator, rule, checkpoints, inputs)
         self.deliveries = Deliveries(router, loads, store, self.grants, checkpoints)
+        self.reuse = Reuse(router.directory, loads.gaps, store, replicator, self.grants)
         self.setbacks = Setbacks(
             router.directory, store, replicator, self.grants, checkpoints, inputs, damage
         )
@@ -137,13 +139,15 @@ class Leases:
             job.put(number, row)
         if finished.code != "ok" or finished.output is None:
             return self.setbacks.on_failed(job, number, finished.code, finished.message, now)
+        if row.reused and not _is_recalled_output(row, finished):
+            return self.grants.reclaim(job, number, "hash-mismatch", now)
         row = row.to(
             Phase.FINISHED,
             code="",
             message="",
             output=finished.output,
             wall_ns=finished.wall_ns,
-            receipt=finished.receipt,
+            receipt=None if row.reused else finished.receipt,
             sketch=finished.sketch,
             out_files=finished.out_files,
             urgent=finished.urgent or None,
@@ -164,8 +168,11 @@ class Leases:
         job.settle_output(shard)
         if shard not in job.outputs and job.consumers[shard]:
             _discard_disputed_files(job, shard, now)
-        effects = self.deliveries.announce_result(job, number, now)
         producer = job.producer_of(shard)
+        is_plain = job.results == len(job.shards) and not job.reuse
+        if producer is not None and not is_plain:
+            self.reuse.record(job, producer)
+        effects = self.deliveries.announce_result(job, number, now)
         if producer is None:
             return [*effects, *self._add_copy(job, shard, now)]
         if producer != number:
@@ -213,6 +220,13 @@ class Leases:
         job.add_copy(shard)
         job.place_by(now)
         return [self._store.keep_job(job)]
+
+
+def _is_recalled_output(row: ShardRow, finished: Finished) -> bool:
+    """Return whether a node reports the output that it was asked for. A listing has new names."""
+    run = row.run
+    made = (finished.output, finished.out_files)
+    return run is not None and (bool(run.folder) or made == (run.output, run.out_files))
 
 
 def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -21,6 +21,7 @@ from protocols.job import (
     Offer,
     inputs_digest,
 )
+from protocols.platforms import best_platform, platform_in
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 Lease = tuple[JobId, int, int]
@@ -146,6 +147,11 @@ class HeldShard:
         return inputs_digest(self.offer.inputs, self.offer.passed)
 
     @property
+    def is_recall(self) -> bool:
+        """Whether the shard is not run, because its output is stored here (see `recalls`)."""
+        return self.offer.options is not None and self.offer.options.recall is not None
+
+    @property
     def awaits_input(self) -> bool:
         """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
         return self.state is RunState.FETCHING and self.offer.waits_ns is not None
@@ -248,3 +254,19 @@ def declared_size(offer: Offer) -> Size:
 def is_piped(offer: Offer) -> bool:
     """Return whether an offered shard is an executor's worker, which serves calls over a pipe."""
     return offer.options is not None and offer.options.piped
+
+
+def is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
+    """Return whether a shard that must wait for power until `begins` would miss its deadline."""
+    return begins > max(now, offer.ends_at - expected_run_ns(offer))
+
+
+def with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:
+    """Return an offer without the wheels for other platforms, so that they are not fetched."""
+    options = offer.options
+    if options is None or len(options.environments) < 2:
+        return offer
+    best = best_platform(options.environments, platform_in(features()))
+    if best is None:
+        return offer
+    return replace(offer, options=replace(options, environments={best: options.environments[best]}))

@@ -20,6 +20,7 @@ from meshd.base.timers import Timers
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
+    FlushBlobs,
     RunReleased,
     RunShard,
     ShardCheckpointed,
@@ -39,10 +40,16 @@ from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
 from meshd.scheduler.jobs.holder.held_shard import RunState as RunState
-from meshd.scheduler.jobs.holder.held_shard import declared_size, is_piped
+from meshd.scheduler.jobs.holder.held_shard import (
+    declared_size,
+    is_piped,
+    is_powered_too_late,
+    with_own_wheels,
+)
 from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_run_ns
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
+from meshd.scheduler.jobs.holder.recalls import Recalls
 from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
@@ -77,7 +84,7 @@ from protocols.job import (
 )
 from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
 from protocols.packet_labels import PacketLabel
-from protocols.platforms import best_platform, image_for, platform_in
+from protocols.platforms import image_for
 from protocols.record import Beacon, Power, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
@@ -149,6 +156,7 @@ class ShardRunner:
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
+        self._recalls = Recalls(self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self._job_deadlines: Timers[Lease] = Timers()
@@ -245,6 +253,8 @@ class ShardRunner:
             return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
         if known is not None:
             return [self._messenger.send(scheduler, Accept(*lease), now)]
+        if offer.options and offer.options.recall:
+            return self._on_recall(scheduler, offer, now)
         if adoption := self._adoption_for(scheduler, offer, now):
             return self._on_adopt(scheduler, adoption, now)
         expected_ns = expected_run_ns(offer)
@@ -258,11 +268,11 @@ class ShardRunner:
             decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
             return [self._messenger.send(scheduler, decline, now)]
         begins = self.supply.earliest(expected_ns, now, declared.slots)
-        if begins is None or _is_powered_too_late(offer, begins, now):
+        if begins is None or is_powered_too_late(offer, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
-        shard = self._hold(scheduler, _with_own_wheels(offer, self._features), task, now)
+        shard = self._hold(scheduler, with_own_wheels(offer, self._features), task, now)
         effects: list[Effect] = [*self._blobs.add(shard, self._me, is_in_batch=is_in_batch)]
         if displaced is not None:
             effects += self._hand_back(displaced, DISPLACED, now)
@@ -274,19 +284,29 @@ class ShardRunner:
             return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
         return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
 
+    def _on_recall(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
+        """Ask the blob store for an earlier output. The report or a renewal stands for `Accept`."""
+        if code := self._recalls.refusal(scheduler, offer):
+            decline = Decline(offer.job, offer.shard, offer.epoch, code)
+            return [self._messenger.send(scheduler, decline, now)]
+        return [self._recalls.begin(self._hold(scheduler, offer, None, now))]
+
     def _has_queued(self, job: JobId) -> bool:
         """Return whether a shard of this job waits here for its inputs or for a slot."""
         return job in map(itemgetter(0), self.schedule.view()[1])
 
-    def _hold(self, scheduler: NodeId, offer: Offer, task: SlotTask, now: Instant) -> HeldShard:
-        """Record an accepted shard, and queue its task."""
+    def _hold(
+        self, scheduler: NodeId, offer: Offer, task: SlotTask | None, now: Instant
+    ) -> HeldShard:
+        """Record an accepted shard, and queue its task if it has one."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
         if offer.state is not None and self._takes_run_reports(scheduler):
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
-        task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
-        self.schedule.add(shard.lease, task)
+        if task is not None:
+            task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
+            self.schedule.add(shard.lease, task)
         self._job_deadlines.set(shard.lease, offer.ends_at)
         self.renewals.due_by(now + renewal_ns(offer))
         return shard
@@ -405,6 +425,9 @@ class ShardRunner:
         shard = self.held.get(before)
         if shard is None or not shard.is_led_by(leader) or adopt.epoch <= adopt.held:
             return [self._messenger.send(leader, Decline(*lease, "not-held"), now)]
+        if shard.is_recall:  # The leader would take it for a run.
+            declined = self._messenger.send(leader, Decline(*lease, "not-held"), now)
+            return [*self._drop(before, now), declined]
         reports = self._reports.flush(now)
         del self.held[before]
         self.held[lease] = shard
@@ -467,6 +490,10 @@ class ShardRunner:
     def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         shard = self._runs.get(event.run)
+        if event.run in self._recalls.pending:
+            shard = self._recalls.end(event.run)
+            if shard is not None and event.code != "ok":
+                return self._hand_back(shard.lease, event.code, now)
         if shard is None:
             effects: list[Effect] = [] if event.to_publish is UNSET else [RunReleased(event.run)]
             if event.run in self.schedule.stopping:
@@ -682,7 +709,7 @@ class ShardRunner:
             if (expected_ns, slots) not in starts:
                 starts[expected_ns, slots] = self.supply.earliest(expected_ns, now, slots)
             begins = starts[expected_ns, slots]
-            if begins is not None and _is_powered_too_late(offer, begins, now):
+            if begins is not None and is_powered_too_late(offer, begins, now):
                 effects += self._hand_back(lease, self.supply.shortage, now, begins)
         return effects
 
@@ -721,7 +748,7 @@ class ShardRunner:
         self.schedule.end(shard.lease)
         self._overdue.cancel(shard.lease)
         usage = self.supply.end(shard.run, now)
-        has_more = self._has_queued(shard.offer.job)
+        has_more = self._has_queued(shard.offer.job) or shard.offer.job in self._recalls.counts
         return self._reports.finish(shard, event, usage, now, has_more=has_more)
 
     def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
@@ -745,6 +772,8 @@ class ShardRunner:
         else:
             self.schedule.end(lease)
         effects: list[Effect] = [RunReleased(shard.run)] if shard.publishes else []
+        if shard.offer.sink is None and shard.finished:  # A later job may reuse its output.
+            effects.append(FlushBlobs())
         if is_running:
             del self._runs[shard.run]
             self.supply.end(shard.run, now)
@@ -758,23 +787,7 @@ class ShardRunner:
         return reports + [self._messenger.send(node, message, now) for node, message in messages]
 
 
-def _is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
-    """Return whether a shard that must wait for power until `begins` would miss its deadline."""
-    return begins > max(now, offer.ends_at - expected_run_ns(offer))
-
-
 def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
     """Return the number of waiting tasks at each priority, or None if all have the default."""
     counts = Counter(map(attrgetter("priority"), waiting))
     return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))
-
-
-def _with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:
-    """Return an offer without the wheels for other platforms, so that they are not fetched."""
-    options = offer.options
-    if options is None or len(options.environments) < 2:
-        return offer
-    best = best_platform(options.environments, platform_in(features()))
-    if best is None:
-        return offer
-    return replace(offer, options=replace(options, environments={best: options.environments[best]}))

@@ -1,0 +1,121 @@
+"""Finds the earlier job that a submission names in `reuse`, and predicts what it saves."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.core.following import FollowedOutput
+from meshd.daemon.access.decision import current_principal, is_visible
+from meshd.daemon.accounting import current_submitter
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_following import with_predecessor
+from meshd.daemon.handlers.job_lookup import find_job, visible_id
+from meshd.daemon.handlers.job_outputs import job_outputs
+from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.coordinator.reuse import can_recall
+from meshd.scheduler.jobs.coordinator.reuse_forecast import reasons_to_run
+from meshd.scheduler.jobs.following import expand
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.predecessors import is_taken
+from meshd.scheduler.jobs.source_names import held_label
+from meshd.scheduler.jobs.states import CachedRun, Following, JobRow, JobStatus
+from protocols.errors import InputError, NotFound
+from protocols.files import OutputFile
+from protocols.jobspec import JobSpec
+from protocols.types import Cid, Instant, NodeId
+
+
+def resolve_reuse(context: DaemonContext, spec: JobSpec) -> JobSpec:
+    """Return a job whose `reuse`, if it has one, is the identity of the earlier job.
+
+    Raises:
+        NotFound: "unknown-job" if the caller can see no such job.
+        InputError: "not-reusable" if it is another user's or another node's, or "ambiguous-job".
+    """
+    if not spec.reuse:
+        return spec
+    if current_principal.get().client:
+        raise InputError("not-reusable", "a libp2p client cannot use 'reuse'; use the control API")
+    advice = "`meshd job ls` lists the jobs, and without 'reuse' every shard runs"
+    unknown = NotFound("unknown-job", f"there is no job {spec.reuse!r} here to reuse; {advice}")
+    try:
+        view = find_job(context, spec.reuse)
+    except NotFound:
+        raise unknown from None
+    if not is_visible(view.row.user):
+        raise unknown
+    if view.row.home != context.me:
+        home = context.names.name_of(view.row.home) if view.row.home else "another node"
+        message = f"{given_id(view)} was submitted at {home}; submit the job that reuses it there"
+        raise InputError("not-reusable", message)
+    if view.row.user != (current_submitter.get().user or None):
+        message = f"{given_id(view)} is another user's job; name one of your own in 'reuse'"
+        raise InputError("not-reusable", message)
+    return replace(spec, reuse=first_id(view))
+
+
+def reuse_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
+    """Return a warning if the job in `reuse` has not ended."""
+    view = context.node.scheduler.latest_attempt(spec.reuse) if spec.reuse else None
+    if view is None or view.row.status is not JobStatus.RUNNING:
+        return []
+    return [
+        f"{given_id(view)} is still running, so only the shards that it has finished are reused"
+    ]
+
+
+async def with_followed_inputs(
+    context: DaemonContext, spec: JobSpec, input_names: Sequence[str]
+) -> tuple[JobSpec, Sequence[str]]:
+    """Return the shards and input names with which a following job would start, if known by now."""
+    source = with_predecessor(context, spec).outputs_of
+    view = context.node.scheduler.latest_attempt(source.job) if source else None
+    if not source or view is None or view.row.status is not JobStatus.COMPLETED:
+        return spec, input_names
+    found = await job_outputs(context, source.job)
+    outputs = [
+        FollowedOutput(
+            OutputFile(each.name, Cid(each.cid), each.bytes),
+            NodeId(next(iter(each.holders), each.maker or context.me)),
+            held_label("", each.source),
+        )
+        for each in sorted(found.outputs, key=lambda output: (output.shard, output.name))
+        if is_taken(source.pattern, view, each.name)
+    ]
+    following = Following(view.job, 0, (), 0, spec.shards, tuple(input_names))
+    start = outputs and not found.unread and expand(JobRow(spec, 0, following=following), outputs)
+    if not start:
+        return spec, input_names
+    return replace(spec, shards=start.shards, outputs_of=UNSET), start.input_names
+
+
+def forecast_reuse(
+    context: DaemonContext, spec: JobSpec, input_names: Sequence[str]
+) -> dict[int, str]:
+    """Return the shards that would run in spite of a resolved `reuse`, each with the reason."""
+    if spec.outputs_of:
+        reason = f"the outputs of {visible_id(context, spec.outputs_of.job)} are not known yet"
+        return dict.fromkeys(range(len(spec.shards)), reason)
+    row = JobRow(
+        spec,
+        context.clock.now(),
+        home=context.me,
+        input_names=tuple(input_names) or None,
+        user=current_submitter.get().user or None,
+    )
+    return reasons_to_run(row, context.node.scheduler.find, partial(_loss, context, row.deadline))
+
+
+def _loss(context: DaemonContext, deadline: Instant, run: CachedRun) -> str:
+    """Return why an earlier output cannot be had, as far as this node can tell, or ""."""
+    node = context.node
+    directory = node.router.directory
+    if not can_recall(directory, node.scheduler.gaps, run.node, deadline, context.clock.now()):
+        name = context.names.name_of(run.node)
+        return f"its output is on {name}, which is out of reach or runs an earlier release"
+    sizes = map(context.blobs.size, (run.output, *(run.out_files or ())))
+    return "its output is no longer stored" if run.node == context.me and None in sizes else ""

@@ -1,0 +1,176 @@
+"""Reuse by content: a shard whose key is in its job's action cache is not run.
+
+Such a shard is set aside, and the CID of its earlier output gives the next stage its keys. As in
+Bazel's "build without the bytes", the output itself is needed only if it is a result, or an input
+of a shard that must run. It is then *recalled*: the node that has it gets an ordinary lease, and
+reports the stored output instead of running the program. If that fails, the shard runs.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import ChainMap
+
+from msgspec.structs import replace
+
+from meshd.core import Effect
+from meshd.routing.directory import Directory
+from meshd.scheduler.jobs.coordinator import offers
+from meshd.scheduler.jobs.coordinator.action_cache import action_cache
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.reuse_state import ReuseState
+from meshd.scheduler.jobs.coordinator.setback_table import Cause
+from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
+from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.states import CachedRun, JobView, Phase
+from meshd.scheduler.placement.gaps import Gaps
+from protocols import abilities
+from protocols.jobspec import Recall, RunOptions
+from protocols.types import Instant, JobId, NodeId
+
+RECALLS_MAX = 256
+"""Number of a job's unfinished leases on one node at which further recalls from there wait."""
+
+
+class Reuse:
+    """Records the runs of this node's jobs, and keeps later jobs from repeating them."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        gaps: Gaps,
+        store: JobStore,
+        replicator: JobReplicator,
+        grants: LeaseGrants,
+    ) -> None:
+        self._directory = directory
+        self._gaps = gaps
+        self._store = store
+        self._replicator = replicator
+        self._grants = grants
+
+    def record(self, job: ActiveJob, number: int) -> None:
+        """Store the key of an accepted run in its row, unless there is doubt about its inputs."""
+        row = job.shards[number]
+        shard = job.shard_of(number)
+        assert row.output is not None and row.holder is not None
+        folder = offers.published_name(job, number)
+        run = None
+        if row.reused:
+            run = row.run and replace(row.run, output=row.output, folder=folder)
+        elif self._is_reusable(job, number, row.holder) and (
+            key := job.keys.of(shard, job.outputs)
+        ):
+            votes = job.voting_rule(shard).agree
+            run = CachedRun(key, row.output, row.out_files, row.holder, votes, folder)
+        job.put(number, replace(row, run=run))
+
+    def _is_reusable(self, job: ActiveJob, number: int, holder: NodeId) -> bool:
+        """Return whether all of a run's files are known, and it had the shard's present inputs."""
+        own = job.spec_of(number)
+        watch = job.watches[number]
+        if job.shards[number].out_files is None and job.row.spec.work(own).kind != "onnx":
+            return False
+        return not own.takes or (
+            watch.inputs == offers.digest_of_inputs(job, number)
+            and Cause.FILES_DISCARDED not in watch.setbacks.counts
+            and self._directory.supports(holder, abilities.PASSED_FILES)
+        )
+
+    def review(self, job: ActiveJob, state: ReuseState, now: Instant) -> list[Effect]:
+        """Look up the shards that are due, in the order of their stages, and send the recalls."""
+        may_lease = job.allows(JobEvent.LEASE_GRANTED) and now >= job.claims.until
+        if not may_lease or job.failure_code or job.split is not None:
+            return []
+        if state.cache is None:
+            state.cache = action_cache(job.row, self._find)
+        effects: list[Effect] = []
+        while True:
+            heap = sorted(state.due)
+            while heap:
+                shard = heapq.heappop(heap)
+                if _look_up(job, state, shard, now) and job.consumers[shard]:
+                    effects.append(self._store.keep_shard(job, shard))
+                    for consumer in sorted(set(job.consumers[shard]) - state.due):
+                        state.due.add(consumer)
+                        heapq.heappush(heap, consumer)
+                state.due.discard(shard)
+            for node in list(state.needed):
+                effects += self._recall(job, state, node, now)
+            if not state.due:
+                return persist_first(effects)
+
+    def _find(self, name: JobId) -> JobView | None:
+        job = self._store.jobs.get(name)
+        return job.view() if job else self._replicator.find(name)
+
+    def _recall(
+        self, job: ActiveJob, state: ReuseState, node: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Ask a node for a batch of needed outputs, or let their shards run if it cannot answer."""
+        if job.unfinished[node] > RECALLS_MAX // 2:
+            return []
+        is_able = can_recall(self._directory, self._gaps, node, job.deadline, now)
+        shards = list(state.needed.pop(node))
+        room = RECALLS_MAX - job.unfinished[node] if is_able else len(shards)
+        effects: list[Effect] = []
+        for index, shard in enumerate(shards):
+            if not room:
+                state.needed[node] = dict.fromkeys(shards[index:])
+                break
+            run = state.set_aside.pop(shard)
+            state.recalls[shard] += 1
+            if not is_able:
+                state.due.add(shard)
+            elif job.shards[shard].phase is Phase.WAITING and shard not in job.abandoned:
+                recall = Recall(run.output, run.out_files, run.folder)
+                options = RunOptions(publish=offers.published_name(job, shard), recall=recall)
+                effects += self._grants.grant_recall(job, shard, node, options, now)
+                room -= 1
+        return effects
+
+
+def can_recall(
+    directory: Directory, gaps: Gaps, node: NodeId, deadline: Instant, now: Instant
+) -> bool:
+    """Return whether a node understands a recall, and can get one before a job's deadline."""
+    if node == directory.me:
+        return True
+    is_able = directory.supports(node, abilities.RECALLS) and not directory.is_gone(node)
+    return is_able and (gaps.arrival(node, now) or now) < deadline
+
+
+def _look_up(job: ActiveJob, state: ReuseState, shard: int, now: Instant) -> bool:
+    """Set a shard aside and return True if it is in the cache, or else ask for its inputs."""
+    rows = job.copies[shard]
+    waiting = [number for number in rows if job.shards[number].phase is Phase.WAITING]
+    is_recalled = job.shards[shard].reused and shard not in waiting
+    if not waiting or is_recalled or shard in job.outputs or shard in job.abandoned:
+        return False
+    key = job.keys.of(shard, ChainMap(job.outputs, state.expected))
+    run = state.set_aside.get(shard)
+    is_untouched = waiting == rows and job.being_placed.isdisjoint(rows)
+    # A node that has only stalled or restarted still has the output, and is asked once more.
+    was_silent = Cause.HOLDER_SILENT in job.watches[shard].setbacks.counts
+    if key and state.cache and is_untouched and not run and state.recalls[shard] <= was_silent:
+        run = state.cache.get(key)
+    if run is None:
+        state.recalls[shard] += shard in state.expected
+        job.take_up(shard, now)
+        for producer in job.row.spec.shards[shard].takes if key else ():
+            _need(state, producer)
+        return False
+    state.expected[shard] = (run.output, run.out_files)
+    state.set_aside[shard] = run
+    job.set_aside(shard, run)
+    if not job.consumers[shard]:
+        _need(state, shard)
+    return True
+
+
+def _need(state: ReuseState, shard: int) -> None:
+    """Queue the recall of a shard's output, if the shard is set aside."""
+    if run := state.set_aside.get(shard):
+        state.needed.setdefault(run.node, {})[shard] = None

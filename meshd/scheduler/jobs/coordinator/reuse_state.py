@@ -1,0 +1,28 @@
+"""The progress of one job in reusing earlier runs, which `reuse` rebuilds after a restart."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from meshd.scheduler.jobs.shard_keys import Output
+from meshd.scheduler.jobs.states import CachedRun
+from protocols.types import NodeId
+
+
+@dataclass(slots=True)
+class ReuseState:
+    """The shards of a job that have been found in its action cache, and those still to look up."""
+
+    due: set[int]
+    """The shards that have begun to wait, or have got an input, since they were looked up."""
+    cache: dict[bytes, CachedRun] | None = None
+    """The job's action cache, or None until the job may place its shards."""
+    expected: dict[int, Output] = field(default_factory=dict)
+    """The output of each shard that was found. It gives later shards their keys."""
+    set_aside: dict[int, CachedRun] = field(default_factory=dict)
+    """The shards that were found, and whose nodes have not been asked for the outputs."""
+    needed: dict[NodeId, dict[int, None]] = field(default_factory=dict)
+    """Those of them whose outputs are needed, by the node that should have them."""
+    recalls: Counter[int] = field(default_factory=Counter)
+    """Number of chances of a recall that each shard has used up."""
