@@ -69,6 +69,9 @@ class NodeSpeeds:
     def __init__(self) -> None:
         self._runs: dict[Hashable, deque[_Run]] = {}
         """The recent runs of each type of work."""
+        self._estimates_kept = 0
+        """Number of the latest runs in a row, of any work, that have kept to their estimates."""
+        self._estimates_missed = False
         self._suspected: dict[NodeId, float] = {}
         """The slowness of the latest run of each node whose latest run was slow."""
         self._slow: dict[NodeId, Slowness] = {}
@@ -81,7 +84,12 @@ class NodeSpeeds:
         left = 1 - max(0, now - slow.found_at) / slow.fade_ns
         return round(1 + (slow.factor - 1) * max(0.0, left), 2)
 
-    def usual(self, sort: Hashable, claimed_ns: Duration, node: NodeId) -> UsualRun | None:
+    @property
+    def trusts_estimates(self) -> bool:
+        """Whether the latest runs suggest that a run far beyond its estimate has a slow node."""
+        return self._estimates_kept >= (RUNS_KEPT if self._estimates_missed else PEERS_MIN)
+
+    def usual(self, sort: Hashable, claimed_ns: Duration, node: NodeId | None) -> UsualRun | None:
         """Return how long such a shard takes on nodes other than `node`, or None if unknown."""
         ratios = sorted(ratio for other, ratio in self._runs.get(sort, ()) if other != node)
         if not ratios:
@@ -110,6 +118,9 @@ class NodeSpeeds:
             self.forget(node)
         runs = self._runs.pop(sort, None) or deque(maxlen=RUNS_KEPT)
         runs.append(_Run(node, took_ns / claimed_ns / self.slowness(node, now)))
+        is_missed = runs[-1].ratio > SLOWNESS_MIN and took_ns > claimed_ns + EXCESS_MIN_NS
+        self._estimates_kept = 0 if is_missed else self._estimates_kept + 1
+        self._estimates_missed |= is_missed
         self._runs[sort] = runs
         if len(self._runs) > SORTS_MAX:
             del self._runs[next(iter(self._runs))]

@@ -149,6 +149,55 @@ def test_no_backups_start_while_most_runs_are_late():
     assert (took, view.row.copies) == (100, ())
 
 
+def lone_shard(world, name, estimate_s=10.0):
+    """Run a job of one shard, which a takes itself, and return its seconds and its copies."""
+    shards = (ShardSpec(command=(str(world.now),)),)
+    spec = JobSpec(name, "onnx", shards, estimate_s=estimate_s, limits=Limits(900.0), guardians=1)
+    took, view = finish(world, world.submit("a", spec))
+    return took, len(view.row.copies)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("earlier", "estimate_s", "outcome"),
+    [("w", 10.0, (30, 1)), ("xyz", 10.0, (30, 1)), ("", 10.0, (50, 0)), ("xyz", 1.0, (5, 0))],
+)
+def test_a_lone_straggler_is_compared_with_its_past_or_a_credible_estimate(
+    earlier, estimate_s, outcome
+):
+    world = star_with_a_slow_node()
+    world.host("e").speed_factor = 1.0
+    for name in earlier:
+        lone_shard(world, name)
+    world.host("a").speed_factor = 0.2
+    assert lone_shard(world, "w", estimate_s) == outcome
+
+
+@pytest.mark.long
+def test_wrong_estimates_cost_one_trial_copy_and_are_then_no_longer_believed():
+    world = star_with_a_slow_node()
+    for name in "xyz":
+        lone_shard(world, name)
+    for name in NAMES:
+        world.host(name).speed_factor = 0.2
+    took, view = finish(world, submit(world, shards=tuple(ShardSpec(command=(n,)) for n in "xy")))
+    assert (took, len(view.row.copies)) == (50, 1)
+    assert lone_shard(world, "other") == (50, 0)
+
+
+@pytest.mark.long
+def test_many_late_runs_on_one_node_get_backups():
+    world = World(1, start=1_000 * SECOND)
+    for name in "ab":
+        world.add(name, work=WorkPolicy(3, ("onnx",)))
+    world.start()
+    world.connect("a", "b", 5 * MILLISECOND)
+    world.run_for(3 * SECOND)
+    world.host("a").speed_factor = 0.1
+    took, view = finish(world, submit(world))
+    assert (took, len(view.row.copies)) == (30, 3)
+
+
 @pytest.mark.parametrize("sigma", [0.0, 0.3, 1.0])
 def test_run_times_that_vary_with_the_input_rarely_make_a_node_slow(sigma):
     rng = Random(7)

@@ -2,6 +2,10 @@
 
 The holder reports the run as `Overdue`, so time spent in a queue, on inputs or behind a gap never
 counts. The copy goes only to an idle slot, and the first result wins.
+
+A run without a finished peer is compared with its own node's earlier runs, or with its estimate if
+estimates have been right lately. That is weaker evidence, so such a job gets one trial copy at a
+time. If the trial is quick, it is the peer with which the other runs are compared.
 """
 
 from __future__ import annotations
@@ -29,7 +33,10 @@ LATE_FACTOR = 2
 """Multiple of the usual run time after which a run gets a backup copy."""
 
 FEW_STRAGGLERS = 2
-"""Number of overdue runs that count as stragglers even if fewer of the job's runs have finished."""
+"""Number of nodes whose overdue runs count as stragglers, however few runs have finished."""
+
+UNSTATED_ESTIMATE_S = 1.0
+"""The estimate of a job that gives none, with which no run is compared."""
 
 IDLE_NODES_MAX = 4
 """Number of the fastest idle nodes that are considered for a backup copy."""
@@ -58,13 +65,15 @@ class Backups:
         times = []
         is_allowed = job.allows(JobEvent.LEASE_GRANTED) and self._broker.rule is None
         is_allowed &= job.name not in self._store.service_turns
-        for shard, since in sorted(job.overdue.items()) if is_allowed and _are_few(job) else ():
+        late = set() if _are_few(job) else {job.shards[shard].holder for shard in job.overdue}
+        is_allowed &= len(late) <= FEW_STRAGGLERS
+        for shard, since in sorted(job.overdue.items()) if is_allowed else ():
             patience_ns = self._patience_ns(job, shard, now) if _may_copy(job, shard) else None
             if patience_ns is None:
                 continue
             if now < since + patience_ns:
                 times.append(since + patience_ns)
-            elif placement := self._idle_slot(job, shard, now):
+            elif placement := self._idle_slot(job, shard, late, now):
                 effects += self._start(job, placement, now)
             else:
                 times.append(now + max(SECOND, patience_ns // 8))
@@ -83,18 +92,27 @@ class Backups:
             self._loads.on_overtaken(holder, ran_ns, took_ns, now)
 
     def _patience_ns(self, job: ActiveJob, shard: int, now: Instant) -> Duration | None:
-        """Return how long a run may last without a backup, or None until a peer has finished."""
+        """Return how long a run may last without a backup, or None if nothing tells that."""
         holder = job.shards[shard].holder
         assert holder is not None
         own = job.spec_of(shard)
         work = job.row.spec.work(own)
-        usual = self._loads.speeds.usual(sort_of(work), claimed_ns(work, own), holder)
-        if usual is None:
+        speeds = self._loads.speeds
+        estimate_ns = claimed_ns(work, own)
+        usual = speeds.usual(sort_of(work), estimate_ns, holder)
+        if usual is None and _has_running_copy(job):
             return None
-        patience_ns = max(LATE_FACTOR * usual.median_ns, usual.slow_ns)
+        if usual := usual or speeds.usual(sort_of(work), estimate_ns, None):
+            patience_ns = max(LATE_FACTOR * usual.median_ns, usual.slow_ns)
+        elif speeds.trusts_estimates and work.estimate_s != UNSTATED_ESTIMATE_S:
+            patience_ns = LATE_FACTOR * estimate_ns
+        else:
+            return None
         return round(patience_ns / self._loads.advertised_speed(holder, now))
 
-    def _idle_slot(self, job: ActiveJob, shard: int, now: Instant) -> ShardPlacement | None:
+    def _idle_slot(
+        self, job: ActiveJob, shard: int, avoided: set[NodeId | None], now: Instant
+    ) -> ShardPlacement | None:
         """Return the place for a shard's backup, or None unless it would start at once."""
         holder = job.shards[shard].holder
         assert holder is not None
@@ -102,7 +120,7 @@ class Backups:
             return None
         work = job.row.spec.work(job.spec_of(shard))
         request = request_for(job, work, [shard])
-        taken = {holder, *stages.refused(job, shard)}
+        taken = {holder, *avoided, *stages.refused(job, shard)}
         idle = [
             each
             for each in self._loads.candidates(work.kind, job.sink, now)
@@ -127,9 +145,15 @@ def _are_few(job: ActiveJob) -> bool:
     """Return whether a job's overdue runs are the exception.
 
     If most runs are late, the cause is one that they share, and copies would only add to the load.
+    The exception is that they share a few slow nodes, which the copies must then avoid.
     """
     finished = job.count[Phase.FINISHED] + job.count[Phase.DELIVERED]
     return len(job.overdue) <= max(FEW_STRAGGLERS, finished)
+
+
+def _has_running_copy(job: ActiveJob) -> bool:
+    copies = job.shards[len(job.row.spec.shards) :]
+    return any(row.phase in (Phase.OFFERED, Phase.HELD) for row in copies)
 
 
 def _may_copy(job: ActiveJob, shard: int) -> bool:
