@@ -347,9 +347,17 @@ def _print_transfer(transfer: dict[str, Any]) -> None:
         "WAITS": lambda hop: f"{hop['wait_s']:.3f} s",
         "SENDING": lambda hop: f"{hop['sending_s']:.3f} s",
         "LIGHT": lambda hop: format_ms(hop["light_ms"]),
-        "RATE": lambda hop: f"{hop['rate_bps'] / 1e9:g} Gb/s",
+        "RATE": _rate,
     }
     print_records(transfer["hops"], columns, "no hops: both ends are the same place")
+
+
+def _rate(hop: dict[str, Any]) -> str:
+    """Format the rate of a hop, and say how it is known if the hop is a standing link."""
+    basis = hop.get("rate_basis")
+    if basis == "measured":
+        return f"{hop['rate_bps'] / 1e3:.3g} kb/s (measured)"
+    return f"{hop['rate_bps'] / 1e9:g} Gb/s" + (f" ({basis})" if basis else "")
 
 
 def print_alternatives(answer: dict[str, Any], k: int) -> None:

@@ -23,6 +23,7 @@ from meshd.core import ZonesWanted
 from meshd.daemon.api.schema import JsonObject, PredictedContact, RouteEnds
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
+from meshd.daemon.standing_transfers import links_of, transfer_along
 from meshd.host.adapters.sky_files import check_memory
 from meshd.orbits.contacts import Contact, ContactPlan, build_plan
 from meshd.orbits.contacts.interruptions import Interruption
@@ -37,7 +38,7 @@ from meshd.queries.answer import link_json, predict_links, route_answer
 from meshd.queries.lattice_predictor import LOOKAHEAD_NS, LatticePredictor
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.predictor import Pair, Predictor
-from meshd.queries.query import RouteQuery
+from meshd.queries.query import RouteQuery, parse_bytes
 from meshd.queries.region_capacity import Fleet, light_round_trips_ms
 from meshd.queries.scene.known_loads import count_zones, zone_loads
 from meshd.queries.scene.lattice import lattice_frame
@@ -214,6 +215,8 @@ class PlanPredictions(Predictions):
     async def route(self, ends: RouteEnds, query: RouteQuery, at: Instant) -> JsonObject:
         names = ends.source, ends.target
         window = at, at + query.window_ns()
+        if answer := await self._standing_transfer(ends, query, at):
+            return answer
         if not query.is_simple:
             return await self.consult(window, names, partial(_answer, window, query))
         try:
@@ -232,6 +235,35 @@ class PlanPredictions(Predictions):
         plan = await self._plan(window)
         sites = self._site_at(plan, names[0]), self._site_at(plan, names[1])
         return PlanPredictor(plan).route(sites, window, query).answer
+
+    async def _standing_transfer(
+        self, ends: RouteEnds, query: RouteQuery, at: Instant
+    ) -> JsonObject | None:
+        """Answer a query for a size if the router's route has a standing link, or return None."""
+        router = self._router
+        if not query.size or not dataclasses.replace(query, size=None).is_simple:
+            return None
+        try:
+            source, target = map(self._names.find, (ends.source, ends.target))
+        except MeshError:  # The ends may be sites of the plan.
+            return None
+        has_sky = bool(router.geometry.names)
+        is_covered = not has_sky or self._own_plan((at, at + 1))
+        route = router.predict(source, target, at) if is_covered else None
+        links = links_of(router, route) if route else []
+        if has_sky and not any(link.is_standing for link in links):
+            return None
+
+        async def planned(first: NodeId, last: NodeId, ready: Instant) -> JsonObject:
+            window = ready, ready + query.window_ns()
+            sites = self._names.site_of(first), self._names.site_of(last)
+            part = await self.consult(window, sites, partial(_answer, window, query))
+            return dict(part["transfer"])
+
+        answer = self._route_of_nodes(source, target, at)
+        size_bytes = parse_bytes(query.size)
+        transfer = await transfer_along(links, size_bytes, at, self._names.name_of, planned)
+        return {**answer, "transfer": transfer}
 
     async def consult(self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
         """Consult a contact plan. Failures are avoided only if both ends are running members.

@@ -51,6 +51,12 @@ def bottleneck_bps(router: Router, route: Prediction) -> float:
     return min(link_rates_bps(router, route), default=math.inf)
 
 
+def measured_byte_ns(router: Router, route: Prediction | None) -> float:
+    """Return the time of one byte on the slowest thin standing link of a route, or else 0."""
+    links = pairwise(route.path) if route else ()
+    return max((8 * SECOND / router.thin_links.get(ends, math.inf) for ends in links), default=0.0)
+
+
 def link_rates_bps(router: Router, route: Prediction) -> list[float]:
     """Return the planned or measured rate of each link on a route, or infinity if it has none."""
     plan = router.corrected_plan

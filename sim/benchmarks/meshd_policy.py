@@ -73,6 +73,7 @@ class RouterStub:
         """The stub also answers the questions that placement asks of the directory."""
         self.members: dict[NodeId, Member] = {}
         self.link_load = LinkLoad(lambda node, now: CONTACT)
+        self.thin_links: dict[tuple[NodeId, NodeId], int] = {}
         self.blob_holders = BlobHolders()
         self.outages = Outages(names[home])
         self._delays: dict[NodeId, Delays] = {}

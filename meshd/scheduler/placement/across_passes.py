@@ -87,7 +87,8 @@ class AcrossPasses(EarliestFinish):
                 is_late = row in self._corrected and ends_ns[row] > self._patience_ns()
                 return None if is_late else self._without_queueing(row, ends_ns)
             nodes = (self._nodes[row], *sorted(self._origins))
-            if all(self._forecast.is_connected(node, int(ends_ns[row])) for node in nodes):
+            is_near = all(self._forecast.is_connected(node, int(ends_ns[row])) for node in nodes)
+            if is_near and not self._forecast.depends_on_rates(self._lot):
                 return row
             self._correct(row, ends_ns)
         return None

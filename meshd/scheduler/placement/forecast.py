@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from meshd.routing.route_rates import measured_byte_ns
 from meshd.routing.router import Prediction, Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.gaps import REUSE_NS, Gaps
@@ -92,6 +93,11 @@ class Forecast:
             if each not in self._is_near:
                 self._is_near[each] = self.gaps.latest_arrival(each, self.now) is None
         return self._is_near[node] and self._is_near[self.sink]
+
+    def depends_on_rates(self, lot: Lot) -> bool:
+        """Return whether a lot has large data, which a thin standing link could hold up."""
+        is_large = max(lot.size_bytes, lot.delivered_bytes) > PUSHED_BYTES_MAX
+        return is_large and bool(self.router.thin_links)
 
     def ready_at(
         self,
@@ -195,6 +201,9 @@ class Forecast:
         if key not in self._arrivals:
             if size_bytes:
                 found = self.router.transfer_arrival(source, target, at, size_bytes)
+                if found and self.router.thin_links and (route := self.route(source, target, at)):
+                    sending_ns = round(size_bytes * measured_byte_ns(self.router, route))
+                    found = max(found, route.arrive + sending_ns)
             else:
                 found = route.arrive if (route := self.route(source, target, at)) else None
             self._arrivals[key] = found or self._unplanned_arrival(source, target, at)

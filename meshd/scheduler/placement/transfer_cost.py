@@ -10,7 +10,7 @@ import numpy as np
 from meshd.base.ageing import AgeLimit
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
-from meshd.routing.route_rates import bottleneck_bps
+from meshd.routing.route_rates import bottleneck_bps, measured_byte_ns
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
@@ -87,11 +87,16 @@ class TransferCosts:
         ]
 
     def sending_ns(self, lot: Lot, node: NodeId, now: Instant) -> Duration:
-        """Return the time that the first hop needs for what a node must fetch from this one."""
+        """Return the time that the first hop or a thin link needs for what a node fetches here."""
         size_bytes = holders.sent_bytes(self.router, self.me, lot, node, now)
         link = self.router.first_hop_to(node, now) if size_bytes else None
         ns_a_byte = 0.0 if link is None else self.router.link_load.byte_time_ns(link, now)
+        if link is not None and self.router.thin_links:
+            ns_a_byte = max(ns_a_byte, self._measured_byte_ns(node, now))
         return round(size_bytes * (ns_a_byte or ASSUMED_NS_A_BYTE))
+
+    def _measured_byte_ns(self, node: NodeId, now: Instant) -> float:
+        return measured_byte_ns(self.router, self.router.predict(self.me, node, now))
 
     def has_locality(self, lots: Sequence[Lot]) -> bool:
         """Return whether some lot has a blob that may not have to come from this node."""
@@ -160,7 +165,8 @@ class TransferCosts:
     ) -> HolderRoutes:
         """Estimate the routes from a holder to all candidates.
 
-        Rates are looked up only for the nearest candidate in orbit and the nearest on the ground.
+        Rates are looked up only for the nearest candidate in orbit and the nearest on the ground,
+        unless a standing link is thin, so that one route tells nothing about another.
         """
         router = self.router
         delays = router.peek_delays_from(source, now)
@@ -168,11 +174,14 @@ class TransferCosts:
         is_late = PLACEMENT.are_gaps(trips) | PLACEMENT.are_gaps(table.to_ns)
         begin_ns = np.where(is_late, np.maximum(trips, table.to_ns), table.to_ns + 2 * trips)
         ns_a_byte = np.zeros(len(trips))
-        for side in (in_orbit & (trips > 0), ~in_orbit & (trips > 0)):
-            if side.any():
-                nearest = table.nodes[int(np.flatnonzero(side)[trips[side].argmin()])]
+        groups = [np.flatnonzero(side & (trips > 0)) for side in (in_orbit, ~in_orbit)]
+        if router.thin_links:
+            groups = [np.array([row]) for group in groups for row in group]
+        for rows in groups:
+            if len(rows):
+                nearest = table.nodes[int(rows[trips[rows].argmin()])]
                 if route := router.predict(source, nearest, now):
-                    ns_a_byte[side] = 8 * SECOND / bottleneck_bps(router, route)
+                    ns_a_byte[rows] = 8 * SECOND / bottleneck_bps(router, route)
         return HolderRoutes(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
@@ -189,10 +198,14 @@ class TransferCosts:
         queues = [load.queue_ns(link, now) for link in links]
         byte_times = [load.byte_time_ns(link, now) for link in links]
         # Nodes that need no link have index -1, which selects the appended zero.
+        ns_a_byte = np.array([*byte_times, 0.0], np.float64)[over]
+        if self.router.thin_links:
+            measured = [self._measured_byte_ns(node, now) for node in table.nodes]
+            ns_a_byte = np.maximum(ns_a_byte, measured)
         return table._replace(
             over=over,
             queue_ns=np.array([*queues, 0], np.int64)[over],
-            ns_a_byte=np.array([*byte_times, 0.0], np.float64)[over],
+            ns_a_byte=ns_a_byte,
         )
 
     def _current_first_hops(self, now: Instant) -> dict[NodeId, NodeId | None]:
