@@ -7,11 +7,12 @@ A shard's upward rank is the estimated run time of the longest chain of shards t
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Sequence
 
 from meshd.scheduler.placement.estimates import claimed_ns
 from protocols.jobspec import JobSpec, image_cids, wheel_cids
-from protocols.types import Cid, Duration
+from protocols.types import Cid, Duration, NodeId
 
 
 class ReadyRows:
@@ -24,8 +25,10 @@ class ReadyRows:
     def __init__(self) -> None:
         self._ranks: list[Duration] = []
         """The upward rank of each shard. Without stages it is empty, and shards go by number."""
-        self._heap: list[tuple[Duration, int, int]] = []
-        """A min-heap of (negated rank, shard, row number)."""
+        self._turns: dict[int, int] = {}
+        """The position of each shard with a published input among those of the same holder."""
+        self._heap: list[tuple[Duration, int, int, int]] = []
+        """A min-heap of (negated rank, turn, shard, row number)."""
         self._queued: set[int] = set()
 
     def rank(self, spec: JobSpec, consumers: Sequence[Sequence[int]]) -> None:
@@ -36,6 +39,17 @@ class ReadyRows:
             tail_ns = max((ranks[consumer] for consumer in consumers[shard]), default=0)
             ranks[shard] = claimed_ns(spec.work(own), own) + tail_ns
 
+    def interleave(self, spec: JobSpec) -> None:
+        """Let the holders of published inputs take turns, before any row is added.
+
+        A large job is placed in rounds, and each of them should have work for every holder.
+        """
+        counts: Counter[NodeId] = Counter()
+        for index, shard in enumerate(spec.shards):
+            if shard.held_by:
+                self._turns[index] = counts[shard.held_by]
+                counts[shard.held_by] += 1
+
     def rank_ns(self, shard: int) -> Duration:
         """Return a shard's upward rank, or 0 in a job without stages."""
         return self._ranks[shard] if self._ranks else 0
@@ -44,7 +58,8 @@ class ReadyRows:
         """Queue row `number`, which runs `shard`, unless it is queued already."""
         if number not in self._queued:
             self._queued.add(number)
-            heapq.heappush(self._heap, (-self.rank_ns(shard), shard, number))
+            turn = self._turns.get(shard, 0) if self._turns else 0
+            heapq.heappush(self._heap, (-self.rank_ns(shard), turn, shard, number))
 
     def first(
         self, count: int, is_ready: Callable[[int], bool], is_due: Callable[[int], bool]
@@ -58,7 +73,7 @@ class ReadyRows:
         kept = []
         rows: dict[int, int] = {}
         while self._heap and len(rows) < count:
-            _, shard, number = entry = heapq.heappop(self._heap)
+            _, _, shard, number = entry = heapq.heappop(self._heap)
             if not is_ready(number):
                 self._queued.remove(number)
                 continue

@@ -186,7 +186,7 @@ class Auction:
             yield from place_pipelines(places, lots, self.left, refused, table.between_ns)
             return
         last_ns = self.last_at - self.decided_at
-        for index in self.left:
+        for index in self.left if self.choose else places.holders_first(lots, self.left):
             lot = lots[index]
             is_exact = index == explained or self.choose is not None
             ends = places.ends_of(lot, refused(index), is_exact=is_exact)

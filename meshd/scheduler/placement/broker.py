@@ -511,6 +511,7 @@ class ResourceBroker:
             output_bytes=expected_bytes(work, own),
             shared_bytes=shared_bytes,
             overrun=self._estimates.overrun(sort_of(work)),
+            held_by=own.held_by or None,
         )
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:

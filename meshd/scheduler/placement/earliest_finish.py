@@ -9,7 +9,8 @@ pipeline, and a beam search is used.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple, TypeAlias
 
@@ -26,7 +27,7 @@ from meshd.scheduler.placement.fetches import Fetch, HolderRoutes
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.types import MILLISECOND, Duration
+from protocols.types import MILLISECOND, Duration, NodeId
 
 SLACK_MIN = 0.1
 """Minimum safety margin for putting a shard on a slower node, as a fraction of its run time.
@@ -44,6 +45,9 @@ The penalty is `SPEED_WEIGHT * work * speed`, added to the shard's finish time.
 
 ENERGY_WEIGHT = 3
 """Additional weight of the battery and heat penalty for a shard that is off the critical path."""
+
+MOVE_GAIN_MIN = 0.1
+"""Fraction of its run time that a shard must gain by leaving the holder of its published input."""
 
 OVERTAKING_NS = 50 * MILLISECOND
 """Transmission time up to which the blobs that travel with an offer ignore a link's backlog."""
@@ -91,12 +95,49 @@ class EarliestFinish:
         self._asked: tuple[Duration, int] | None = None
         self._begin = self._ends = self._first
         self._nodes = table.nodes
+        self._in_contact = table.in_contact
+        self._holder_row: int | None = None
+        """The row that holds the input of the lot that `holders_first` has just yielded, if any."""
         self._fetches = table.fetches and table.fetches.copy()
         self._now = since_ns + (table.fetches.now if table.fetches else 0)
         self.fetch: Fetch | None = None
         """The transfers that the current lot needs, if the table knows the holders of blobs."""
         self.booking: Booking | None = None
         """The predicted times of the shard that was placed last, if the table has a forecast."""
+
+    def holders_first(self, lots: Sequence[Lot], order: Sequence[int]) -> Iterable[int]:
+        """Return the order in which to place lots, so that each holder first gets its own.
+
+        As with Hadoop's node-local tasks, the holder whose slot is free first gets the next turn.
+        Otherwise one node's files would take the slots of another, whose files would then have to
+        move too. The caller must place each lot before it takes the next.
+
+        Args:
+            order: The indices of the lots to place. This order is kept among the lots of one
+                holder, and for all lots unless at least two holders are candidates in contact.
+        """
+        holders = {lot.held_by for lot in lots}
+        nodes = self._nodes[: self._in_contact] if len(holders) > 1 else ()
+        rows: dict[NodeId | None, int] = {n: row for row, n in enumerate(nodes) if n in holders}
+        if len(rows) < 2:
+            return order
+        return self._in_turns({index: rows.get(lots[index].held_by) for index in order})
+
+    def _in_turns(self, holder_rows: Mapping[int, int | None]) -> Iterator[int]:
+        """Yield the lots as `holders_first` describes. One without a holder keeps its position."""
+        queues: dict[int, deque[int]] = {}
+        for index, row in holder_rows.items():
+            if row is not None:
+                queues.setdefault(row, deque()).append(index)
+        for index, row in holder_rows.items():
+            if row is None:
+                yield index
+                continue
+            free_ns = np.maximum(self._first, self._ready) + self.after_ns
+            _, turn = min((int(free_ns[each]), each) for each, left in queues.items() if left)
+            self._holder_row = turn
+            yield queues[turn].popleft()
+            self._holder_row = None
 
     def consider(self, lot: Lot) -> None:
         """Make a lot the current one, whose blobs all following calls take as given."""
@@ -171,7 +212,21 @@ class EarliestFinish:
             last_ns: Time until the job's latest result so far reaches the sink.
         """
         row = self.choose(work_ns, ends_ns, last_ns)
+        holder = self._holder_row
+        if row is not None and holder is not None and holder != row:
+            latest_ns = int(ends_ns[row]) + round(MOVE_GAIN_MIN * work_ns)
+            row = holder if self._delivers_by(holder, work_ns, ends_ns, latest_ns) else row
         return None if row is None else self.reserve(row, work_ns, size_bytes)
+
+    def _delivers_by(self, row: int, work_ns: Duration, ends_ns: Longs, by_ns: Duration) -> bool:
+        """Return whether a result from `row` would be in time, once `choose` has corrected it."""
+        if ends_ns[row] > by_ns:
+            return False
+        alone = np.full_like(ends_ns, NEVER_NS)
+        alone[row] = ends_ns[row]
+        is_usable = self.choose(work_ns, alone) == row
+        ends_ns[row] = alone[row]
+        return is_usable and int(alone[row]) <= by_ns
 
     def choose(self, work_ns: Duration, ends_ns: Longs, last_ns: Duration = 0) -> int | None:
         """Return the row that `assign` gives the shard, without reserving anything."""
@@ -287,8 +342,10 @@ def place_pipelines(
         refused: Returns the rows that must not get the lot with a given index.
         between_ns: The delay from one stage to the next.
     """
-    for _, group in groupby(left, key=lambda index: lots[index].gang):
-        parts = list(group)
+    groups = (list(group) for _, group in groupby(left, key=lambda index: lots[index].gang))
+    pipelines = {parts[0]: parts for parts in groups}
+    for first in places.holders_first(lots, list(pipelines)):
+        parts = pipelines[first]
         steps = _place_pipeline(
             places, [lots[i] for i in parts], [refused(i) for i in parts], between_ns
         )

@@ -116,6 +116,8 @@ class Lot:
     """Whether the output stays on its node, for later shards or as a published file."""
     tail_ns: Duration = 0
     """The estimated run time of the longest chain of shards that must follow this one."""
+    held_by: NodeId | None = None
+    """The node that has published the shard's input, or None if it has no such input."""
 
     @property
     def small_bytes(self) -> int:

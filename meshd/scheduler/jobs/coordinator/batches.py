@@ -85,6 +85,7 @@ class ShardBatcher:
         spec = job.row.spec
         request = PlacementRequest(job.name, spec, spec, (0,), job.sink)
         refused = self.constraints.reasons(request, candidates, now)
+        has_holders = bool(spec.shards[0].held_by)
         for each in (each for each in candidates if each.node not in refused):
             size = self._size(job, each)
             job.on_batch(each.node, size)
@@ -94,7 +95,7 @@ class ShardBatcher:
             )
             free = (
                 number
-                for number in job.waiting
+                for number in (_own_first(job, each.node) if has_holders else job.waiting)
                 if number not in job.being_placed and number not in job.claims.absent
                 if each.node not in job.watches[number].setbacks.avoided
             )
@@ -111,3 +112,10 @@ class ShardBatcher:
         lasts_ns = at_once * (BATCH_NS + 2 * candidate.to_ns)
         share = len(job.waiting) // (1 + len(job.batch_sizes))
         return max(1, min(lasts_ns // job.run_ns, max(share, 4), BATCH_SHARDS_MAX))
+
+
+def _own_first(job: ActiveJob, node: NodeId) -> Iterator[int]:
+    """Yield a job's waiting shards, beginning with those whose inputs a node has published."""
+    shards = job.row.spec.shards
+    yield from (number for number in job.waiting if shards[number].held_by == node)
+    yield from (number for number in job.waiting if shards[number].held_by != node)

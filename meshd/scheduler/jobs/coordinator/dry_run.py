@@ -181,7 +181,9 @@ class DryRun:
             rows = [row for row in rows if row not in lots]
             for group, allowed in constraints.eligible_groups(request, able, self._now):
                 ineligible = index_of.keys() - {candidate.node for candidate in allowed}
-                for row in sorted(group, key=lambda row: -self._work_ns(row)):
+                ordered = sorted(group, key=lambda row: -self._work_ns(row))
+                for turn in places.holders_first([lots[row] for row in ordered], range(len(group))):
+                    row = ordered[turn]
                     declined = ineligible.union(request.declined[row]) & index_of.keys()
                     lot = lots[row]
                     ends = places.ends_of(lot, [index_of[node] for node in declined])
