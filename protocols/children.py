@@ -13,6 +13,7 @@ from msgspec import Meta
 from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     PAYLOAD_BYTES_MAX,
+    SHARDS_MAX,
     STDERR_CHARACTERS_MAX,
     Cid_,
     Code,
@@ -49,7 +50,7 @@ ChildId: TypeAlias = Annotated[Job_, Meta(pattern=r"\A[^/+]*\+[0-9a-f]{16}\Z")]
 class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """A coordinator's request that a node coordinate some of a job's shards as a job of its own."""
 
-    optional_items = 2
+    optional_items = 3
 
     child: ChildId
     spec: Annotated[bytes, Meta(max_length=CHILD_BYTES_MAX)]
@@ -58,6 +59,8 @@ class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """The user whose share of the mesh the job counts against, or None for a node's owner."""
     reserved: Reservations | None = None
     """The memory that a shard of each stage reserves, or None if none reserves any."""
+    input_names: Annotated[tuple[Text, ...], Meta(max_length=SHARDS_MAX)] | None = None
+    """The label of each shard's input, as in the parent's row, or None if it has no labels."""
 
 
 class PollChild(msgspec.Struct, frozen=True, array_like=True, tag="poll-child"):

@@ -75,6 +75,7 @@ class HostedChild:
     missing: dict[Cid, None]
     """The child's blobs that have not been requested yet."""
     user: str | None = None
+    input_names: tuple[str, ...] = ()
     fetching: dict[Cid, None] = field(default_factory=dict)
     code: str = ""
     """The reason why the child could not start, or ""."""
@@ -178,6 +179,8 @@ class ChildHost:
         spec = with_reservations(spec, start.reserved)
         until = now + self._pace.stretch(CHILD_LEASE_NS)
         child = HostedChild(parent, spec, until, dict.fromkeys(spec.cids), start.user)
+        if start.input_names and len(start.input_names) == len(spec.shards):
+            child.input_names = start.input_names
         self.children[start.child] = child
         self._holds.declare(OwnerKind.CHILD, start.child, child.missing)
         return [answer, *self._fetch(start.child, child, now)]
@@ -196,7 +199,8 @@ class ChildHost:
             ]
         child.is_submitted = True
         data = msgspec.msgpack.encode(child.spec)
-        return self._coordinator.submit(JobSubmitted(name, data, user=child.user or UNSET), now)
+        event = JobSubmitted(name, data, child.input_names or UNSET, user=child.user or UNSET)
+        return self._coordinator.submit(event, now)
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

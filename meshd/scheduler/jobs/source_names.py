@@ -10,7 +10,11 @@ import re
 
 from meshd.network.files.outputs import SOURCE_MARK
 from meshd.scheduler.jobs.states import JobRow
+from protocols.bounds import TEXT_MAX
 from protocols.jobspec import JobSpec
+
+_STDIN_LABEL = "standard input"
+"""The label of an input that `job run --stdin` has read, which is not the name of a file."""
 
 _OUTPUT = re.compile(
     r".+?/(?:[0-9a-f]{16}|[^/@]+@[0-9a-f]+)/shard-[0-9]{4,}(?:\.out|\.npz|/(?P<path>.+))", re.DOTALL
@@ -53,8 +57,10 @@ def _sources(spec: JobSpec, labels: tuple[str, ...]) -> list[str]:
     found: dict[int, list[str]] = {}
     for index, shard in enumerate(spec.shards):
         label = labels[index] if index < len(labels) else ""
-        if label:
-            found[index] = [_held_source(label) if shard.held_by else label]
+        if label and label != _STDIN_LABEL:
+            name = _held_source(label) if shard.held_by else label
+            # No environment variable can hold a NUL, which only a client of the API could send.
+            found[index] = [name.replace("\0", "\\x00")[-TEXT_MAX:]]
         else:
             inherited = {name for taken in shard.takes for name in found.get(taken, ())}
             found[index] = sorted(inherited)[:2]

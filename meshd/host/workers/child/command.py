@@ -326,6 +326,8 @@ def _spawn(
     environment = telemetry_environment() if image else limits.environment(folder)
     if shard.options.environments:  # The wheels' programs are beside the environment's Python.
         environment["PATH"] = f"{Path(shard.command[0]).parent}{os.pathsep}{environment['PATH']}"
+    if not shard.options.piped:  # Python would hold back its prints, and lose them to a kill.
+        environment["PYTHONUNBUFFERED"] = "1"
     environment |= limits.cores_environment(shard) | shard.options.env
     if image is None:
         program = _program(shard, folder, environment["PATH"])

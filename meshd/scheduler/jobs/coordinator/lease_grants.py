@@ -240,6 +240,8 @@ class LeaseGrants:
             offer = replace(offer, inputs=(held, *offer.inputs[1:]))
         elif job.row.following:
             offer = replace(offer, inputs=self._held_inputs.at_copies(job, shard, offer.inputs))
+        if job.row.input_names:
+            offer = offers.with_input_name(offer, job)
         return offers.fitted(offer, features)
 
     def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:

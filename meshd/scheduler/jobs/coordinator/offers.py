@@ -11,6 +11,7 @@ from meshd.core import BlobPushed, Effect
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
+from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from protocols import abilities
@@ -22,6 +23,12 @@ from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, i
 from protocols.platforms import image_for
 from protocols.reservations import offered_limits
 from protocols.types import SECOND, Duration, Instant, NodeId
+
+INPUT_NAME_VARIABLE = "MESHD_INPUT_NAME"
+"""The environment variable in which a shard gets the name of the file from which it descends."""
+
+_ENV_SIZE = 64
+"""Number of variables that the `Environment` of an offer can hold."""
 
 SOURCED_PASSED_MAX = INPUTS_MAX // 2
 """Number of passed archives above which an offer names no further sources, to fit in a packet."""
@@ -78,6 +85,8 @@ def has_same_terms(job: ActiveJob, number: int, other: int) -> bool:
     spec = job.row.spec
     shard = spec.shards[number]
     has_own_files = spec.publish or spec.parts or shard.held_by
+    if job.row.input_names and not source_name(job.row, number) and source_name(job.row, other):
+        return False
     return not has_own_files and shard.weight == spec.shards[other].weight
 
 
@@ -85,7 +94,7 @@ def offer_like(other: Offer, job: ActiveJob, number: int, home: NodeId) -> Offer
     """Return the offer of a row that `has_same_terms` as the row of the `other` offer."""
     shard = job.row.spec.shards[number]
     row = job.shards[number]
-    return replace(
+    offer = replace(
         other,
         shard=number,
         epoch=row.epoch,
@@ -94,6 +103,22 @@ def offer_like(other: Offer, job: ActiveJob, number: int, home: NodeId) -> Offer
         state=row.saved,
         ran_ns=row.saved_ns,
     )
+    return with_input_name(offer, job) if job.row.input_names else offer
+
+
+def with_input_name(offer: Offer, job: ActiveJob) -> Offer:
+    """Return an offer whose environment names the shard's source, unless the job sets that itself.
+
+    The name is an ordinary variable, so nodes of earlier releases pass it on too.
+    """
+    shard = job.shard_of(offer.shard)
+    spec = job.row.spec
+    env = spec.work(spec.shards[shard]).env or {}
+    name = source_name(job.row, shard)
+    if not name or offer.kind == "onnx" or len(env) >= _ENV_SIZE:
+        return offer
+    options = replace(offer.options or NO_OPTIONS, env={INPUT_NAME_VARIABLE: name} | env)
+    return replace(offer, options=options)
 
 
 def fitted(offer: Offer, features: Sequence[str]) -> Offer:

@@ -8,6 +8,7 @@ replicated: if its host is lost, the shards that the sink lacks go into a new ch
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import islice
 from random import Random
 
@@ -35,6 +36,7 @@ from meshd.scheduler.placement.constraints import missing_features, operator_of,
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
+from protocols.bounds import TEXT_MAX
 from protocols.children import (
     CHILD_BYTES_MAX,
     CHILD_PORT,
@@ -116,7 +118,7 @@ class Splitter:
         is_large = len(spec.shards) > CHILD_SHARDS_MAX and not job.staged
         if is_child(job.name) or not (is_large or _is_stranded(job)) or not can_split(spec):
             return False
-        if job.staged and len(msgspec.msgpack.encode(spec)) > CHILD_BYTES_MAX:
+        if job.staged and not _fits(job, range(len(spec.shards)), msgspec.msgpack.encode(spec)):
             return False
         work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
         width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
@@ -199,7 +201,7 @@ class Splitter:
         shards, spec = _next_child(job, now)
         if not shards:
             return []
-        if len(spec) > CHILD_BYTES_MAX:
+        if not _fits(job, shards, spec):
             job.fail("shard-too-large")
             return []
         epochs = {}
@@ -210,7 +212,9 @@ class Splitter:
         name = child_id(job.name, self._rng.getrandbits(64))
         poll_at = now + self._pace.stretch(POLL_NS)
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
-        start = StartChild(name, spec, job.row.user, reservations_of(job.row.spec))
+        start = StartChild(
+            name, spec, job.row.user, reservations_of(job.row.spec), _labels(job, shards)
+        )
         return [self._messenger.send(host, start, now)]
 
     def _retire(
@@ -380,9 +384,21 @@ def _next_child(job: ActiveJob, now: Instant) -> tuple[list[int], bytes]:
             used = replace(child, parts={}).cids
             child = replace(child, parts=spec.parts_of(used))
         data = msgspec.msgpack.encode(child)
-        if len(data) <= CHILD_BYTES_MAX or len(shards) == 1 or job.staged:
+        if _fits(job, shards, data) or len(shards) == 1 or job.staged:
             return shards, data
         shards = shards[: len(shards) // 2]
+
+
+def _labels(job: ActiveJob, shards: Iterable[int]) -> tuple[str, ...] | None:
+    """Return the labels of the inputs of a child's shards, or None if the job has none."""
+    labels = job.row.input_names
+    return tuple(labels[shard][:TEXT_MAX] for shard in shards) if labels else None
+
+
+def _fits(job: ActiveJob, shards: Iterable[int], spec: bytes) -> bool:
+    """Return whether a child's encoded specification fits in a packet, with its labels."""
+    labels = _labels(job, shards)
+    return len(spec) + (len(msgspec.msgpack.encode(labels)) if labels else 0) <= CHILD_BYTES_MAX
 
 
 def _keep_log(job: ActiveJob, child: ChildJob, report: ChildReport, now: Instant) -> list[Effect]:
