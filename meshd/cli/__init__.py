@@ -215,7 +215,7 @@ GROUPS = {
         "job_run.run",
         "job.validate",
         "job.plan",
-        "job.ls",
+        "job_ls.ls",
         "job.show",
         "job.watch",
         "job.logs",

@@ -20,9 +20,9 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_job, complete_node
+from meshd.cli.job_ls import describe_status
 from meshd.cli.job_words import (
     REASSIGNMENTS,
-    awaited_by,
     describe_counts,
     describe_pass,
     describe_phase,
@@ -48,7 +48,6 @@ from meshd.cli.output import (
     print_fields,
     print_records,
     print_table,
-    user_column,
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
@@ -379,30 +378,6 @@ def _print_excluded(rows: list[dict[str, Any]], everyone: bool) -> None:
         print_status(f"{', '.join(nodes[:3])}{more}: {reason}")
 
 
-def ls(home: Home = None, json: Json = False) -> None:
-    """List the jobs submitted to this daemon, newest first.
-
-    Example: meshd job ls
-    """
-    rows = Client(home).get("/v1/jobs")
-    columns: Columns = {
-        "JOB": "job",
-        "NAME": "name",
-        "KIND": "kind",
-        "STATUS": _status,
-        "DONE": lambda row: f"{row['counts']['delivered']}/{row['shards']}",
-        "SUBMITTED": "submitted_at",
-        "RESULTS AT": "sink_name",
-        **user_column(rows),
-        **({"WAITS FOR": awaited_by} if any(map(awaited_by, rows)) else {}),
-    }
-    print_records(rows, columns, "no jobs; submit one with: meshd job submit FILE", json=json)
-
-
-def _status(job: dict[str, Any]) -> str:
-    return f"{job['status']} ({job['code']})" if job["code"] else str(job["status"])
-
-
 def show(job: JobName, home: Home = None, json: Json = False) -> None:
     """Show the status of a job and of each of its shards.
 
@@ -422,7 +397,10 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
     print_fields(
         [
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
-            ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
+            (
+                "status",
+                f"{describe_status(answer)}{': ' + answer['message'] if answer['message'] else ''}",
+            ),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *(
                 [("reused", format_count(answer["reused"], "shard"))]
@@ -443,6 +421,10 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             *(("warning", warning) for warning in answer.get("warnings", ())),
         ]
     )
+    _print_shards(answer)
+
+
+def _print_shards(answer: dict[str, Any]) -> None:
     shards = answer["shard_list"]
     columns: Columns = {
         "SHARD": shard_name,
@@ -453,12 +435,18 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         "REASSIGNED": _reassignments,
         "FAILED": "failures",
         **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
+        **({"SOURCE": "source"} if any(map(_has_other_source, shards)) else {}),
         **({"WAITS FOR": describe_shard_wait} if any(map(describe_shard_wait, shards)) else {}),
         **({"RESULT EXPECTED": "expected_at"} if any(map(describe_pass, shards)) else {}),
         "WHY": describe_trouble,
     }
     print_line("")
     print_records(shards, columns, "no shards")
+
+
+def _has_other_source(shard: dict[str, Any]) -> bool:
+    """Return whether a shard descends from a file that the name of its input does not show."""
+    return not (shard.get("input") or "").endswith(shard.get("source") or "")
 
 
 def _reassignments(shard: dict[str, Any]) -> str:

@@ -28,7 +28,7 @@ from meshd.host.jobfiles.schema import Job
 from meshd.host.jobfiles.validate import setting_faults, work_faults
 from protocols.bounds import SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError
-from protocols.jobspec import RETRIES, SHM_MB, Limits
+from protocols.jobspec import DEFAULT_PRIORITY, RETRIES, SHM_MB, Limits
 
 Texts = list[str] | None
 
@@ -186,6 +186,23 @@ OutputSize = Annotated[
         f"Default: {Limits().output_mb}.",
     ),
 ]
+Priority = Annotated[
+    int,
+    typer.Option(
+        "--priority",
+        min=0,
+        max=9,
+        help="Priority of the job from 0 to 9. Shards with a higher priority start first.",
+    ),
+]
+Title = Annotated[
+    str | None,
+    typer.Option(
+        "--name",
+        metavar="NAME",
+        help="Name of the job in listings, which need not be unique. Default: the program's name.",
+    ),
+]
 Labels = Annotated[
     Texts,
     typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
@@ -274,12 +291,18 @@ class JobOptions:
     region: Region = None
     radius_km: Radius = None
     deadline: Deadline = "10m"
+    priority: Priority = DEFAULT_PRIORITY
+    title: Title = None
     name: JobId = None
 
     def to_keys(self) -> dict[str, Any]:
         """Return the keys of a job file, or raise "usage" if the options conflict."""
+        if self.title == "":
+            raise InputError("usage", "--name needs a name; omit it to use the program's name")
         nodes = {"nodes": self.node or [], "labels": self.label or []}
         return _checked(
+            name=self.title or "",
+            priority=self.priority,
             shards=self.shards,
             keep_going=self.keep_going,
             reuse=self.reuse,

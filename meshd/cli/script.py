@@ -91,7 +91,7 @@ def run(
     path = _path_in_job(script)
     keys = shard.to_keys(options.deadline) | options.to_keys()
     keys["limits"] = with_python_memory(keys["limits"])
-    keys["name"] = script.name[:128]
+    keys["name"] = options.title or script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
     client = Client(home)
 

@@ -78,6 +78,17 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.submit, job, **options))
 
+    async def jobs(self, **filters: Any) -> list[dict[str, Any]]:
+        """Return the daemon's jobs that pass all filters as `JobSummary` records, newest first.
+
+        Args:
+            **filters: The arguments of `Mesh.jobs`, such as `status` and `name`.
+
+        Raises:
+            InputError: "bad-request", "bad-time" or "bad-duration" if a filter is invalid.
+        """
+        return await self._run(partial(self._mesh.jobs, **filters))
+
     async def job(self, id: str) -> dict[str, Any]:
         """Return the status of a job and of each of its shards, as a `JobDetail` record.
 

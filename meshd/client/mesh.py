@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.job_building import build_job
+from meshd.client.job_listing import list_jobs
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files, publish_file, remove_files
 from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
@@ -211,6 +212,29 @@ class Mesh:
             return [self._client.output(row) for row in ended[0]["outputs"]]
         self.wait(accepted["job"])
         return self.result(accepted["job"])
+
+    def jobs(
+        self,
+        *,
+        status: str | Iterable[str] = (),
+        name: str | None = None,
+        user: str | None = None,
+        since: str | None = None,
+        limit: int | None = None,
+    ) -> list[dict[str, Any]]:
+        """Return the daemon's jobs that pass all filters as `JobSummary` records, newest first.
+
+        Args:
+            status: One status or several, such as "running" or "failed".
+            name: A pattern for the job's name or its id, such as "nightly-*".
+            user: The name or id of the user who submitted the job.
+            since: The earliest time of submission, or a duration before now, such as "2h".
+            limit: Maximum number of jobs to return.
+
+        Raises:
+            InputError: "bad-request", "bad-time" or "bad-duration" if a filter is invalid.
+        """
+        return list_jobs(self._client, status, name=name, user=user, since=since, limit=limit)
 
     def job(self, id: str) -> dict[str, Any]:
         """Return the current status of a job and of each of its shards.

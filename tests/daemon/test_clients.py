@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import trio
 
+from meshd.daemon.api.schema.jobs import ListJobsRequest
 from meshd.daemon.daemon import Daemon
 from meshd.demo.digits_job import labels_of, load_digits
 from meshd.examples import DIGITS
@@ -90,7 +91,7 @@ async def test_a_daemon_that_accepts_no_jobs_accepts_no_blobs(group: DaemonGroup
     for messages in ([Submit("", spec)], chunks(b"more")):
         assert (await ask(daemon, *messages)).code == "remote-not-allowed"
     assert await ask(daemon, Get(cid, 1, 2)) == Chunk(cid, 1, 4, b"er")
-    assert await daemon.api.jobs.all() == []
+    assert await daemon.api.jobs.all(ListJobsRequest()) == []
     assert daemon.blobs.cids() == (cid,)
 
 

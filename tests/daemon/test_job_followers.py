@@ -12,7 +12,12 @@ import trio.testing
 
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.auth import Capability, CapabilityBounds, attenuate, grant
-from meshd.daemon.api.schema.jobs import LogsRequest, SubmitJobRequest, WatchRequest
+from meshd.daemon.api.schema.jobs import (
+    ListJobsRequest,
+    LogsRequest,
+    SubmitJobRequest,
+    WatchRequest,
+)
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.handlers import jobs
 from meshd.host.adapters.identity import verify
@@ -81,7 +86,7 @@ async def test_followers_learn_what_a_job_waits_for(
     words = "waits for a slot on a behind 1 shard of 1 job; "
     assert line.shard is None and line.text.startswith(f"meshd: the job {words}")
     assert state["wait"].message.startswith(words)
-    assert [bool(each.wait) for each in await a.api.jobs.all()] == [True, False]
+    assert [bool(each.wait) for each in await a.api.jobs.all(ListJobsRequest())] == [True, False]
 
 
 async def test_following_a_log_takes_no_snapshot_of_the_shards(
@@ -105,5 +110,5 @@ async def test_a_long_listing_lets_other_tasks_run(
     a = await group.up("a", Config(name="a", allow_command=True, slots=1))
     names = [await submit(a, "true") for _ in range(5)]
     with trio.testing.assert_checkpoints():
-        listed = await a.api.jobs.all()
+        listed = await a.api.jobs.all(ListJobsRequest())
     assert [each.job for each in listed] == names[::-1]

@@ -20,6 +20,7 @@ from meshd.daemon.api.schema import (
     RecordsAnswer,
     RecordsRequest,
 )
+from meshd.daemon.api.schema.jobs import ListJobsRequest
 from meshd.daemon.daemon import Daemon
 from meshd.host.adapters.certificate_authority import BOOK, CARD, KEY, CertificateAuthority
 from meshd.host.adapters.identity import load_or_create
@@ -305,7 +306,7 @@ async def test_clients_need_a_capability_where_there_are_operators(fast_group: D
     await a.api.jobs.cancel("one")
     assert (await ask(a, permit, Submit("two", spec))).status == "running"
     assert (await ask(a, Status(JobId("two")))).status == "running"  # its submitter needs no token
-    rows = await a.api.jobs.all()
+    rows = await a.api.jobs.all(ListJobsRequest())
     assert not any("right" in str(row) or permit.token in str(row) for row in rows)
 
 

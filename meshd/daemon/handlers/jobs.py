@@ -24,6 +24,7 @@ from meshd.daemon.api.schema.jobs import (
     JobLogLine,
     JobReceipt,
     JobSummary,
+    ListJobsRequest,
     LogsRequest,
     ResultRequest,
     RetriedJob,
@@ -57,6 +58,7 @@ from meshd.daemon.handlers.job_diagnosis import (
     diagnose_inputs,
     diagnose_job,
 )
+from meshd.daemon.handlers.job_filter import JobFilter
 from meshd.daemon.handlers.job_following import diagnose_following, with_predecessor
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import describe_requester, operator_refusal
@@ -75,6 +77,7 @@ from meshd.scheduler.jobs.attempts import (
 from meshd.scheduler.jobs.coordinator.job_log import LogLine
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.identity import given_id, is_void
+from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.jobs.states import (
     JobRow,
     JobStatus,
@@ -112,8 +115,9 @@ class JobsApi(JobResults):
     the node.
     """
 
-    async def all(self) -> list[JobSummary]:
-        """List every job that this daemon has accepted, newest first."""
+    async def all(self, request: ListJobsRequest) -> list[JobSummary]:
+        """List the jobs that this daemon has accepted and that pass the filters, newest first."""
+        wanted = JobFilter.from_request(request, self._context.clock.now())
         led = self._scheduler.coordinator.names()
         replicas = self._scheduler.replicator.replicas
         own = (name for name, each in replicas.items() if each.home in (None, self._context.me))
@@ -133,7 +137,8 @@ class JobsApi(JobResults):
                 if other is None or other[2].attempt < attempt_number(view):
                     summary = self._summary(view, waits)
                     latest[first_id(view)] = (-view.row.submitted_at, name, summary)
-        return [summary for _, _, summary in sorted(latest.values())]
+        jobs = [job for order, _, job in sorted(latest.values()) if wanted.admits(job, -order)]
+        return jobs[: request.limit]
 
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""
@@ -563,6 +568,7 @@ class JobsApi(JobResults):
             wall_ms=round(row.wall_ns / MILLISECOND, 3),
             output=row.output,
             input=names[shard.shard] or None if shard.shard < len(names) else None,
+            source=source_name(view.row, shard.shard) or None,
             failed=view.has_failed(shard.index),
             next_pass=next_pass,
             expected_at=None if expected_at is None else format_time(expected_at),

@@ -39,8 +39,8 @@ class SubmitJobRequest(Request, frozen=True):
     with `PUT /v1/blobs`.
     """
     input_names: list[Annotated[str, Meta(max_length=255)]] = msgspec.field(default_factory=list)
-    """Name of each shard's input file, for display; empty for a shard without one. Give one name
-    for every shard, or none at all.
+    """Name of each shard's input file, for display and for `MESHD_INPUT_NAME`; empty for a shard
+    without one, and NODE:NAME for a published file. Give one name for every shard, or none at all.
     """
     strict_s: Annotated[float, Meta(gt=0, le=STRICT_S_MAX)] | None = None
     """Makes the submission strict: no shard runs until the job is durable, and it is withdrawn if
@@ -279,6 +279,21 @@ class WatchRequest(Request, frozen=True):
     """`no` omits the events of individual shards."""
 
 
+class ListJobsRequest(Request, frozen=True):
+    """Query for a list of jobs. A job must pass all filters that are given."""
+
+    status: str | None = None
+    """Statuses to list, separated by commas: running, completed, failed, cancelled or unknown."""
+    name: Annotated[str, Meta(max_length=256)] | None = None
+    """Pattern that the job's name or its id must match, with the wildcards of a shell."""
+    user: str | None = None
+    """Name or id of the user who submitted the job."""
+    since: str | None = None
+    """Earliest time of submission: a time in ISO 8601, or a duration before now, such as `2h`."""
+    limit: Annotated[int, Meta(ge=1)] | None = None
+    """Maximum number of jobs, of which the newest are listed."""
+
+
 class LogsRequest(FollowRequest, frozen=True):
     """Query for the log of a job."""
 
@@ -360,6 +375,10 @@ class ShardStatus(msgspec.Struct):
     """The reason why the shard waits; null if it runs or is over, or another node leads the job."""
     reused: bool = False
     """Whether the shard takes the output of an earlier run instead of running."""
+    source: str | None = None
+    """Name of the original file from which the shard descends, through earlier stages and jobs;
+    null if there is none, or more than one.
+    """
 
 
 class JobDetail(JobSummary):

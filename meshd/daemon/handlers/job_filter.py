@@ -1,0 +1,53 @@
+"""Decides which jobs a filtered listing includes."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+from meshd.daemon.api.schema.jobs import JobSummary, ListJobsRequest
+from meshd.orbits.sky.timescale import parse_time
+from meshd.scheduler.jobs.states import JobStatus
+from protocols.errors import InputError
+from protocols.types import Instant
+
+
+@dataclass(frozen=True, slots=True)
+class JobFilter:
+    """The validated filters of a `ListJobsRequest`. None stands for a filter that is not given."""
+
+    statuses: list[str]
+    pattern: str | None
+    user: str | None
+    since: Instant | None
+
+    @classmethod
+    def from_request(cls, request: ListJobsRequest, now: Instant) -> JobFilter:
+        """Read the filters of a query.
+
+        Raises:
+            InputError: "bad-request" for an unknown status, or "bad-time" or "bad-duration".
+        """
+        known = [status.value for status in JobStatus]
+        statuses = known if request.status is None else request.status.split(",")
+        for status in statuses:
+            if status not in known:
+                message = f"{status!r} is not a status of jobs; use one of: {', '.join(known)}"
+                raise InputError("bad-request", message)
+        since = None
+        if request.since is not None:
+            is_time = re.match(r"[+-]|[0-9]{4}-", request.since)
+            since = parse_time(request.since if is_time else f"-{request.since}", now)
+        return cls(statuses, request.name, request.user, since)
+
+    def admits(self, job: JobSummary, submitted_at: Instant) -> bool:
+        """Return whether the latest attempt at a job passes all filters."""
+        pattern = self.pattern
+        names = (job.name, job.job)
+        return (
+            job.status in self.statuses
+            and (pattern is None or any(fnmatchcase(name, pattern) for name in names))
+            and self.user in (None, job.user, job.user_name)
+            and (self.since is None or submitted_at >= self.since)
+        )
