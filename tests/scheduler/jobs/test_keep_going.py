@@ -130,3 +130,12 @@ def test_the_invariant_catches_a_job_that_ends_at_its_first_failed_shard(monkeyp
     world = ring(("a", "d"))
     with pytest.raises(Violation, match="a failed shard does not stop the others"):
         ended(world, submit(world, sweep(BAD, *[4] * 8), retries=0))
+
+
+@pytest.mark.long
+def test_the_sound_shards_before_a_gathering_stage_run_to_their_end() -> None:
+    world = ring()
+    shards = (*sweep(BAD, *[4] * 20), ShardSpec(None, ("sum",), 1, tuple(range(21))))
+    stages = (StageSpec("sum", "onnx", estimate_s=2.0, limits=LIMITS),)
+    view = ended(world, submit(world, shards, stages=stages, retries=0))
+    assert view.row.code == "wall-limit" and all(row.output for row in view.rows[1:21])

@@ -224,12 +224,24 @@ class ActiveJob:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether a shard has been given up, and every result that is still possible is stored."""
+        """Whether a shard has been given up, and all that do not depend on it have finished."""
         return bool(self.failed) and all(
-            shard in self.abandoned or self.shards[shard].phase is Phase.DELIVERED
+            shard in self.abandoned
+            or self.shards[shard].phase is Phase.DELIVERED
+            or (self.consumers[shard] and not self._is_pending(shard))
             for shard in reversed(range(len(self.consumers)))  # The last shards finish last.
-            if not self.consumers[shard]
+            if self.is_goal(shard)
         )
+
+    def _is_pending(self, shard: int) -> bool:
+        """Return whether a shard has no accepted output, and waits or runs to make one."""
+        is_active = shard in self.waiting or self.shards[shard].phase not in IDLE
+        return is_active and shard not in self.outputs
+
+    def is_goal(self, shard: int) -> bool:
+        """Return whether a shard's output is a result, or an input that a retry will need."""
+        consumers = self.consumers[shard]
+        return not consumers or not self.abandoned.isdisjoint(consumers)
 
     @property
     def blobs(self) -> list[Cid]:
@@ -336,6 +348,12 @@ class ActiveJob:
     def place_by(self, at: Instant) -> None:
         """Schedule an attempt to place the waiting shards no later than `at`."""
         self.place_at = at if self.place_at is None else min(self.place_at, at)
+        self._stir()
+
+    def await_makers(self, until: Instant) -> None:
+        """Look again at `until` whether a job that has delivered everything may complete."""
+        self.claims.absent.clear()
+        self.place_at = until
         self._stir()
 
     def on_attempt(self) -> None:

@@ -276,5 +276,5 @@ def _is_needed(job: ActiveJob, number: int) -> bool:
     """Return whether a job cannot complete unless a waiting row runs."""
     shard = job.shard_of(number)
     consumers = job.consumers[shard]
-    is_awaited = not consumers or any(consumer in job.waiting for consumer in consumers)
+    is_awaited = job.is_goal(shard) or any(consumer in job.waiting for consumer in consumers)
     return is_awaited and shard not in job.outputs and not job.is_backup(number)

@@ -106,7 +106,7 @@ def _is_open(job: ActiveJob, number: int) -> bool:
 
 
 def is_needed(job: ActiveJob, shard: int, unneeded: set[int]) -> bool:
-    """Return whether a shard's output is a result, or leads to a shard that has yet to run.
+    """Return whether a shard's output is a job's goal, or leads to a shard that has yet to run.
 
     Args:
         unneeded: The shards that are known not to be needed. Further ones are added.
@@ -117,8 +117,9 @@ def is_needed(job: ActiveJob, shard: int, unneeded: set[int]) -> bool:
     seen = {shard}
     stack = [shard]
     while stack:
-        consumers = job.consumers[stack.pop()]
-        if not consumers or any(_lacks_input(job, consumer) for consumer in consumers):
+        producer = stack.pop()
+        consumers = job.consumers[producer]
+        if job.is_goal(producer) or any(_lacks_input(job, consumer) for consumer in consumers):
             return True
         for consumer in consumers:
             rows = (number for number in job.copies[consumer] if number in job.waiting)
