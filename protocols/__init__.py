@@ -11,14 +11,15 @@ docs/reference/protocol.md.
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | CheckpointStored, Overdue, Finished, OutputsPublished, Release, |
 |                            | ResultReady, ResultStored, ResultUnavailable, RemoveJobs,       |
-|                            | JobsRemoved, CancelRequest                                      |
+|                            | JobsRemoved, CancelRequest, AskKept, ShardsKept                 |
 | packet port "blob"         | Want, Chunk, Missing, Referral, Pending                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | JobExists, CheckpointAvailable, NodeHeartbeat,                  |
 |                            | NodeHeartbeatReply                                              |
 | packet port "letter"       | Letter, Receipt                                                 |
 | packet port "file.list"    | ListFiles, FileChanges, PublishOutputs, CopyOutputs,            |
-|                            | OutputsCopied, AskDelivered, OutputsSettled                     |
+|                            | OutputsCopied, AskDelivered, OutputsSettled, KeepCopies,        |
+|                            | CopiesKept, DiscardOutputs                                      |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |

@@ -137,6 +137,12 @@ BATCH_RELEASES = Ability(V6)
 JOB_RECOVERY = Ability(V6)
 """The node tells a restored node what has become of that node's jobs."""
 
+LOSS_REPAIR = Ability(V6)
+"""The node says which shards it keeps, replaces lost copies and discards superseded outputs."""
+
+OUTPUT_REMOVAL = Ability(V6, is_assumed=True)
+"""The node removes the published outputs of a job that is removed together with them."""
+
 MIXED_HOP_LIMITS = Ability(V6)
 """The node reads a separate hop limit for each record of a gossip message."""
 

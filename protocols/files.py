@@ -185,6 +185,34 @@ class OutputsSettled(LastFieldOptional, frozen=True, tag="outputs-settled"):
     """True if the job has not ended, so that the loss of its sink can still undo the delivery."""
 
 
+class KeepCopies(msgspec.Struct, frozen=True, array_like=True, tag="keep-copies"):
+    """A holder's request that a node fetch outputs whose other copy is missing, and keep them."""
+
+    nonce: Nanoseconds
+    files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    is_new: bool
+    """True if the receiver replaces another holder, or False if it has had these files before."""
+    is_foreign: bool
+    """Whether the files' job belongs to another operator than the sender's."""
+
+
+class CopiesKept(msgspec.Struct, frozen=True, array_like=True, tag="copies-kept"):
+    """The reply to `KeepCopies`, which is sent once the files are on disk."""
+
+    nonce: Nanoseconds
+    code: Code
+    """The code "ok", or the reason why the node keeps no copies."""
+    removed: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
+    """The files that the node has removed on purpose, which need no second copy any more."""
+
+
+class DiscardOutputs(msgspec.Struct, frozen=True, array_like=True, tag="discard-outputs"):
+    """A coordinator's request that a node remove outputs which a later run has superseded."""
+
+    files: Annotated[tuple[PublishedFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    """The files exactly as the receiver has listed them. Any other version stays."""
+
+
 FileMessage: TypeAlias = (
     ListFiles
     | FileChanges
@@ -193,5 +221,8 @@ FileMessage: TypeAlias = (
     | OutputsCopied
     | AskDelivered
     | OutputsSettled
+    | KeepCopies
+    | CopiesKept
+    | DiscardOutputs
 )
 """Any message on packet port "file.list"."""

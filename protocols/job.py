@@ -26,6 +26,7 @@ from protocols.bounds import (
     SOURCED_BLOBS_MAX,
     SPEED_MAX,
     SPEED_MIN,
+    SPLIT_SHARDS_MAX,
     STDERR_CHARACTERS_MAX,
     Cid_,
     Code,
@@ -39,6 +40,7 @@ from protocols.bounds import (
     Text,
     WorkNanoseconds,
 )
+from protocols.files import FileName
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
@@ -542,19 +544,56 @@ REMOVED_AT_ONCE_MAX = 64
 RemovedJobs: TypeAlias = Annotated[tuple[Job_, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)]
 """The identities of the first attempts at some jobs."""
 
+OutputFolders: TypeAlias = Annotated[tuple[FileName, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)]
+"""The folders of the published outputs of some jobs, each of the form PREFIX/JOB."""
+
 
 class RemoveJobs(LastFieldOptional, frozen=True, tag="remove"):
     """A request that a guardian or a sink delete some ended jobs, with attempts and results."""
 
+    optional_items = 2
+
     jobs: RemovedJobs
     by: Annotated[tuple[Requester, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)] | None = None
     """The requester of each removal, or None if the sender runs release 0.5.0."""
+    outputs: OutputFolders | None = None
+    """The folders whose outputs the receiver is to remove, or None if there are none."""
 
 
-class JobsRemoved(msgspec.Struct, frozen=True, array_like=True, tag="removed"):
+class JobsRemoved(LastFieldOptional, frozen=True, tag="removed"):
     """The acknowledgement of a `RemoveJobs`, which is sent once the deletions are on disk."""
 
     jobs: RemovedJobs
+    outputs: OutputFolders | None = None
+    """The folders whose outputs have been removed, or None if there are none."""
+
+
+class AskKept(msgspec.Struct, frozen=True, array_like=True, tag="ask-kept"):
+    """A question to a sink or a maker about the shards of a job of which it keeps something."""
+
+    job: Job_
+    """The job's first attempt for a sink, or its running attempt for a maker."""
+    nonce: Nanoseconds
+    folder: FileName | None
+    """The folder of the job's published outputs, or None to ask about its results."""
+
+
+class ShardsKept(msgspec.Struct, frozen=True, array_like=True, tag="shards-kept"):
+    """The reply to `AskKept`."""
+
+    job: Job_
+    nonce: Nanoseconds
+    shards: Annotated[bytes, Meta(max_length=SPLIT_SHARDS_MAX // 8)]
+    """A little-endian bitmap, in which the bit of each kept shard is set."""
+
+    @classmethod
+    def of(cls, question: AskKept, shards: list[int]) -> ShardsKept:
+        """Return the reply that names these shards."""
+        bitmap = bytearray(SPLIT_SHARDS_MAX // 8)
+        for shard in shards:
+            if shard < SPLIT_SHARDS_MAX:
+                bitmap[shard // 8] |= 1 << shard % 8
+        return cls(question.job, question.nonce, bytes(bitmap.rstrip(b"\0")))
 
 
 HolderMessage: TypeAlias = Accept | Finished | Leased
@@ -598,5 +637,7 @@ JobMessage: TypeAlias = (
     | CancelRequest
     | RemoveJobs
     | JobsRemoved
+    | AskKept
+    | ShardsKept
 )
 """Any message on packet port "job"."""

@@ -39,11 +39,17 @@ Force = Annotated[
     ),
 ]
 
+Outputs = Annotated[
+    bool,
+    typer.Option("--outputs", help="Also remove the jobs' published outputs, on all holders."),
+]
+
 
 def rm(
     jobs: JobNames = None,
     ended: Ended = False,
     force: Force = False,
+    outputs: Outputs = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -51,7 +57,8 @@ def rm(
 
     A job is deleted with all its attempts, also on its guardians and its sink, which are told at
     their next contact. On a sink that did not accept the job, only the results there are deleted.
-    Files that the job has published stay. The command stops at the first job that it cannot delete.
+    Files that the job has published stay, unless you give --outputs. The command stops at the
+    first job that it cannot delete.
 
     Example: meshd job rm 3f2a nightly
     """
@@ -59,11 +66,14 @@ def rm(
         raise InputError("usage", "name the jobs to delete, or give --ended, but not both")
     if ended and force:
         raise InputError("usage", "--force needs the ids of jobs, and does not go with --ended")
+    if ended and outputs:
+        raise InputError("usage", "--outputs needs the ids of jobs, and does not go with --ended")
+    options = {"outputs": True} if outputs else {}  # Release 0.5.0 refuses the key.
     client = Client(home)
     removed: list[dict[str, Any]] = client.post("/v1/jobs/remove-ended") if ended else []
     try:
         for job in dict.fromkeys(jobs or ()):
-            removed.append(client.post(job_path(job, "/remove"), force=force))
+            removed.append(client.post(job_path(job, "/remove"), force=force, **options))
     finally:
         for answer in () if json else removed:
             print_line(_describe(answer))
@@ -79,6 +89,10 @@ def _describe(answer: dict[str, Any]) -> str:
         text += (
             f" with {format_count(answer['results'], 'result')} ({format_bytes(answer['bytes'])})"
         )
+    if holders := answer.get("output_holders"):
+        text += f", and its outputs on {format_count(len(holders), 'node')}"
+    if others := answer.get("outputs_kept_by"):
+        text += f"; outputs stay on other operators' nodes: {', '.join(others)}"
     if answer["pending"]:
         text += f"; not yet confirmed by {', '.join(answer['pending'])}"
     return text

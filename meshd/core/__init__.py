@@ -59,6 +59,7 @@ from meshd.core.events import (
     FrameReceived,
     JobCancelled,
     JobForgotten,
+    JobInspected,
     JobRetried,
     JobSubmitted,
     Leaving,
@@ -161,6 +162,7 @@ Event: TypeAlias = (
     | JobSubmitted
     | JobCancelled
     | JobForgotten
+    | JobInspected
     | JobRetried
     | ReportJob
     | ServiceWanted
@@ -240,6 +242,7 @@ Effect: TypeAlias = (
     | JobSubmitted
     | JobCancelled
     | JobForgotten
+    | ProblemsFound
     | Signal
 )
 """Any output of a machine: an action for the driver, a notification or a signal."""

@@ -261,11 +261,21 @@ class JobSubmitted:
 
 
 @dataclass(frozen=True, slots=True)
-class JobRetried:
-    """A request to run the shards of a failed or cancelled job that have no result."""
+class JobInspected:
+    """A request to ask an ended job's sink and holders what they still keep of it."""
 
     job: JobId
     """The id of the job's latest attempt."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobRetried:
+    """A request to run the shards of an ended job that have no result, or have lost it."""
+
+    job: JobId
+    """The id of the job's latest attempt."""
+    lost: tuple[int, ...] | UnsetType = UNSET
+    """The delivered shards whose results or published outputs are missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,6 +296,8 @@ class JobForgotten:
     """True to delete all attempts at the job, and to have its guardians and its sink do so too."""
     user: str | UnsetType = UNSET
     """The user who asks, "" for the daemon's owner, or UNSET if meshd itself does."""
+    outputs: bool | UnsetType = UNSET
+    """True to have all holders remove the job's published outputs too. It needs `everywhere`."""
 
 
 @dataclass(frozen=True, slots=True)

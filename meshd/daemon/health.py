@@ -50,6 +50,8 @@ ADVICE = {
     "certificate-expiring": "renew it at a station: meshd operator renew {name}",
     "certificate-not-yet": "check this machine's clock",
     "clock-wrong": "set the clock that is wrong, with NTP or GPS",
+    "copy-missing": "it is replaced once its job has ended, if another node of this operator has "
+    "room and accepts jobs",
     "disk-filling": "free some space on the node's disk before it is full",
     "disk-full": "free some space on the node's disk; it accepts nothing until then",
     "elements-old": _NEW_ORBITS,

@@ -292,7 +292,7 @@ class Node:
         self.standing_member = StandingMember(
             me, self.router, self.scheduler, self.trust, self.files, self.blobs
         )
-        self.publications = Publications(me, self.router, self.scheduler, self.files)
+        self.publications = Publications(me, self.router, self.scheduler, self.files, self.listings)
         self.recovery = JobRecovery(me, self.router, self.scheduler, self.blobs.pins)
         self.predecessors = Predecessors(me, self.router, self.scheduler, self.files, self.listings)
         self.health = Health(
@@ -372,6 +372,8 @@ class Node:
             (Part.STANDING, self.standing.retries),
             (Part.STANDING_MEMBER, self.standing_member.retries),
             (Part.PUBLICATIONS, self.publications.unsettled.retries),
+            (Part.PUBLICATIONS, self.publications.copies.retries),
+            (Part.PUBLICATIONS, self.publications.disposal.retries),
             (Part.RENEWALS, self.renewals.retries),
             (Part.RECOVERY, self.recovery.questions),
             (Part.RECOVERY, self.recovery.polls),

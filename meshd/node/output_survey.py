@@ -68,12 +68,18 @@ def known_files(node: Node, me: NodeId, now: Instant) -> dict[NodeId, NodeFiles]
     router = node.router
     return {me: NodeFiles(node.files.view(), now, False)} | {
         other: NodeFiles(
-            tuple(each.table.files.values()),
+            _outside(node.scheduler.removals.removed_folders(other), each.table.files),
             each.as_of and router.steady.mission_time(each.as_of),
             each.is_excluded or router.directory.is_gone(other),
         )
         for other, each in node.listings.view().items()
     }
+
+
+def _outside(folders: list[str], files: Mapping[str, PublishedFile]) -> tuple[PublishedFile, ...]:
+    """Return a node's files without the outputs that it has yet to remove at a user's request."""
+    prefixes = tuple(f"{folder}/shard-" for folder in folders)
+    return tuple(f for f in files.values() if not (f.copy and f.name.startswith(prefixes)))
 
 
 def job_evidence(

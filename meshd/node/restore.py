@@ -47,7 +47,7 @@ ROW_POLICIES: dict[RowPolicy, tuple[str, ...]] = {
         *("listed/", "listing/", "listing-excluded/", "problems", "health/", "standing-member/"),
     ),
     RowPolicy.REPEATED: (
-        *("custody/", "renewal/", "removal/", "publication/"),
+        *("custody/", "renewal/", "removal/", "output-removal/", "publication/"),
         *("standing-task/", "standing-processed/"),
     ),
     RowPolicy.REWRITTEN: (

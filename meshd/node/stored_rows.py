@@ -57,7 +57,7 @@ from meshd.scheduler.jobs.guardian.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
 from meshd.scheduler.jobs.removal_log import REMOVER_ROW, remover_rows
-from meshd.scheduler.jobs.removals import REMOVAL_ROW
+from meshd.scheduler.jobs.removals import OUTPUT_REMOVAL_ROW, REMOVAL_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, inquiry_rows
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
@@ -96,6 +96,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     INQUIRY_ROW: inquiry_rows.decode,
     RESTORED_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     REMOVER_ROW: remover_rows.decode,
+    OUTPUT_REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
     duty.TASK_ROW: partial(_decode, type=duty.TaskRow),

@@ -10,13 +10,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from msgspec import UNSET
+
 from meshd.base.names import did_you_mean
-from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.core import JobCancelled, JobForgotten, JobInspected, JobRetried
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, next_attempt_id
 from meshd.scheduler.jobs.predecessors import waiting_followers
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import InputError, MeshError
-from protocols.types import JobId, NodeId
+from protocols.types import SECOND, JobId, NodeId
 from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
@@ -27,6 +29,9 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.lineage import Lineage, file_key
 from sim.scenario.workload import stored_job
 from sim.world import World, submit_job
+
+INSPECTION_NS = 5 * SECOND
+"""Time for which a retry waits for a job's sink and holders to say what they keep."""
 
 
 class JobClient:
@@ -103,6 +108,22 @@ class JobClient:
                 return
 
     def _retry(self, action: Retry) -> str:
+        """Retry a job at once, or after an inspection. Only the former returns a key."""
+        if not action.lost:
+            return self._start_attempt(action)
+        world = self._world
+        log = world.recorder.jobs[self._key_of(action.job)]
+        host = world.host(world.name_of(log.node))
+        view = _latest_attempt(host, log)
+        if view is not None and view.row.status is not JobStatus.RUNNING:
+            world.inject(host, JobInspected(view.job))
+            world.at(world.now + INSPECTION_NS, partial(self._after_inspection, action))
+        return ""
+
+    def _after_inspection(self, action: Retry) -> None:
+        self._start_attempt(action)
+
+    def _start_attempt(self, action: Retry) -> str:
         """Upload the job's files again, start its next attempt, and return that attempt's key."""
         world = self._world
         key = self._key_of(action.job)
@@ -111,7 +132,10 @@ class JobClient:
         host = world.hosts[submit.source]
         view = _latest_attempt(host, log)
         may_retry = view and (view.row.status in RETRYABLE or view.row.is_restored)
-        attempt = next_attempt_id(view) if view and may_retry else None
+        lost: tuple[int, ...] = ()
+        if action.lost and view and (may_retry or view.row.status is JobStatus.COMPLETED):
+            lost = host.running.publications.losses.losses(view, host.local_time(world.now)).shards
+        attempt = next_attempt_id(view) if view and (may_retry or lost) else None
         if view is None or attempt is None:
             return ""
         try:
@@ -122,7 +146,7 @@ class JobClient:
         key = world.recorder.job_key(attempt, host.id)
         attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name, sink=log.sink)
         world.recorder.jobs.setdefault(key, attempt_log)
-        world.inject(host, JobRetried(view.job))
+        world.inject(host, JobRetried(view.job, lost or UNSET))
         return key
 
     def _remove(self, action: Remove) -> None:
@@ -144,7 +168,7 @@ class JobClient:
                 stores = [each.blobs for each in world.hosts.values()]
                 is_lost = any(each.is_lost(cid) for each in stores for cid in view.row.spec.cids)
                 attempt.removal = JobRemoval(world.now, host.incarnation, view, nodes, is_lost)
-        world.inject(host, JobForgotten(log.job, everywhere=True))
+        world.inject(host, JobForgotten(log.job, everywhere=True, outputs=action.outputs or UNSET))
 
     def _key_of(self, job: str) -> JobId:
         """Return the recorder's key of the first job that has this id or name.

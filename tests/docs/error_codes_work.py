@@ -178,7 +178,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Name a job of your own, and submit at the node where that one was submitted.",
         ),
         "not-retryable": (
-            "The job is running or has completed, or it has had too many attempts.",
+            "The job is running, has completed and lost nothing, or has had too many attempts.",
             "Wait until it has failed, cancel it, or submit it with a new id.",
         ),
         "output-changed": (
@@ -330,6 +330,18 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "no-second-holder": (
             "No other node keeps the second copy of a job's published outputs.",
             "Start another node of the same operator with release 0.5.0, or drop `publish_copies`.",
+        ),
+        "outputs-lost": (
+            "A node was lost with published outputs of a job that was still running.",
+            "Run `meshd job retry`, which makes them again. `publish_copies = 2` prevents this.",
+        ),
+        "outputs-removed": (
+            "A node has removed a job's published outputs for `meshd job rm --outputs`.",
+            "Nothing.",
+        ),
+        "outputs-superseded": (
+            "A node has removed published outputs that a later run of their shards has made again.",
+            "Nothing.",
         ),
         "outputs-withdrawn": (
             "A node has removed the published files of a run that was not delivered.",

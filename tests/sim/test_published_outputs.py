@@ -210,7 +210,8 @@ def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_sta
     assert_settled(world)
     world.inject(world.host(name), FileRemoved(file.name))
     world.run_for(SECOND)
-    assert not any(file.name in key for key in world.host(name).rows)
+    rows = [key for key in world.host(name).rows if not key.startswith("listed/")]
+    assert [key for key in rows if file.name in key] == [published.REMOVED_OUTPUT_ROW + file.name]
 
 
 @pytest.mark.long

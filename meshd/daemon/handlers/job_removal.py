@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from meshd.core import JobForgotten
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
@@ -10,9 +12,12 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import awaited_refusal
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
+from meshd.daemon.handlers.job_retry import inspect_job
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
+from meshd.scheduler.jobs.outputs.census import output_folder
+from meshd.scheduler.jobs.removals import OutputsIn
 from meshd.scheduler.jobs.states import JobStatus, ResultRow
 from protocols.errors import MeshError
 from protocols.types import JobId
@@ -41,7 +46,30 @@ class JobRemovalApi:
         identity = find_results(self._context, job)[0]
         if error := self._refusal(identity, force=request.force):
             raise error
+        if request.outputs:
+            return await self._remove_with_outputs(identity, force=request.force)
         return (await self._remove([identity], force=request.force))[0]
+
+    async def _remove_with_outputs(self, job: JobId, *, force: bool) -> RemovedJob:
+        """Remove a job, and have all of this operator's holders remove its published outputs."""
+        context = self._context
+        removals = self._scheduler.removals
+        view = self._scheduler.latest_attempt(job)
+        if view is None or not removals.is_in_charge(job):
+            message = f"this node neither accepted nor leads {self._name(job)}"
+            raise MeshError(
+                "not-leading", f"{message}; remove its outputs on {self._latest_home(job)}"
+            )
+        if folder := output_folder(view.job, view.row):
+            await inspect_job(context, view)
+        if error := self._refusal(job, force=force):  # It may have been retried meanwhile.
+            raise error
+        holders = removals.output_holders(job)
+        strangers = {n for n in holders if self._scheduler.ownership.is_stranger(n, context.me)}
+        (answer,) = await self._remove([job], force=force, folder=folder)
+        answer.output_holders = sorted(map(context.names.name_of, holders - strangers))
+        answer.outputs_kept_by = sorted(map(context.names.name_of, strangers))
+        return answer
 
     async def remove_ended(self) -> list[RemovedJob]:
         """Delete all ended jobs that this node accepted or leads, and all ended jobs' results here.
@@ -92,7 +120,9 @@ class JobRemovalApi:
         view = self._scheduler.latest_attempt(job)
         return given_id(view) if view else untagged(job)
 
-    async def _remove(self, jobs: list[JobId], *, force: bool) -> list[RemovedJob]:
+    async def _remove(
+        self, jobs: list[JobId], *, force: bool, folder: str = ""
+    ) -> list[RemovedJob]:
         driver = self._context.driver
         removals = self._scheduler.removals
         removed: dict[JobId, RemovedJob] = {}
@@ -104,13 +134,23 @@ class JobRemovalApi:
             sizes = {cid: self._context.blobs.size(cid) or 0 for row in rows for cid in row.cids}
             removed[job] = RemovedJob(self._name(job), len(rows), sum(sizes.values()), [])
             await driver.submit(
-                JobForgotten(job, everywhere=True, user=current_submitter.get().user)
+                JobForgotten(
+                    job,
+                    everywhere=True,
+                    user=current_submitter.get().user,
+                    outputs=bool(folder) or UNSET,
+                )
             )
         await driver.wait_until(
-            lambda: not any(map(self._is_pending, results, results.values())), CONFIRMATION_S
+            lambda: (
+                not any(map(self._is_pending, results, results.values()))
+                and not removals.awaited(OutputsIn(folder))
+            ),
+            CONFIRMATION_S,
         )
         for job, answer in removed.items():
-            answer.pending = sorted(map(self._context.names.name_of, removals.awaited(job)))
+            pending = {*removals.awaited(job), *removals.awaited(OutputsIn(folder))}
+            answer.pending = sorted(map(self._context.names.name_of, pending))
         return list(removed.values())
 
     def _is_pending(self, job: JobId, results: list[ResultRow]) -> bool:

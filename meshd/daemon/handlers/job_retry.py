@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from meshd.core import JobRetried
+from meshd.core import JobInspected, JobRetried
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_acceptance import (
     ANSWER_S,
@@ -19,6 +19,7 @@ from meshd.daemon.handlers.job_following import check_predecessor
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_start import check_retry_start
+from meshd.network.files.outputs import SOURCE_MARK
 from meshd.scheduler.jobs.attempts import (
     ATTEMPTS_MAX,
     RETRYABLE,
@@ -26,11 +27,16 @@ from meshd.scheduler.jobs.attempts import (
     next_attempt_id,
 )
 from meshd.scheduler.jobs.identity import given_id, is_void
+from meshd.scheduler.jobs.outputs.losses import JobLosses
 from meshd.scheduler.jobs.states import (
     JobStatus,
     JobView,
 )
+from protocols import abilities
 from protocols.errors import InputError, MeshError
+
+INSPECTION_S = 5.0
+"""Time for which a request waits for a job's sink and holders to say what they keep."""
 
 
 async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str]]:
@@ -42,11 +48,7 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         raise error
     spec = view.row.spec
     attempt = next_attempt_id(view)
-    is_spoilt = view.row.status is JobStatus.COMPLETED and view.sink == context.me
-    is_spoilt = is_spoilt and bool(scheduler.sink.damaged_shards(first_id(view)))
-    if view.row.status not in RETRYABLE and not view.row.is_restored and not is_spoilt:
-        message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
-        raise MeshError("not-retryable", message)
+    losses = await _losses_to_repair(context, view)
     if is_void(view):
         raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
     if attempt is None:
@@ -58,7 +60,7 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         places = " or ".join(map(context.names.name_of, entitled))
         raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
     check_predecessor(context, view)
-    check_candidates(context, spec)
+    _check_living_candidates(context, view)
     waits = await check_retry_start(context, view)
     if find_job(context, first_id(view)).job != view.job:
         raise MeshError("not-retryable", f"another request has just retried {name}")
@@ -67,10 +69,81 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         message = f"the files of {name} are no longer stored; submit it again with its id"
         raise InputError("blob-missing", f"{message}, and then retry it")
     reclaim_blobs(context, spec.cids)
-    await accept(context, attempt, name, JobRetried(view.job))
+    await accept(context, attempt, name, JobRetried(view.job, losses.shards or msgspec.UNSET))
+    waits += [*_describe(losses), *_describe_unheard(context, losses)]
+    waits += [] if view.row.following else _describe_changed_inputs(context, view)
     view = find_job(context, attempt)
     waits += durability_warnings(view, scheduler.replicator.durability(attempt, spec))
     return view, waits
+
+
+async def inspect_job(context: DaemonContext, view: JobView) -> JobLosses:
+    """Ask an ended job's sink and holders what they keep, and return what it has lost."""
+    detector = context.node.publications.losses
+    now = context.clock.now
+    await context.driver.submit(JobInspected(view.job))
+    await context.driver.wait_until(
+        lambda: not detector.is_inspecting(view.job, now()), INSPECTION_S
+    )
+    return detector.losses(view, now())
+
+
+async def _losses_to_repair(context: DaemonContext, view: JobView) -> JobLosses:
+    """Return what a job has lost, or raise "not-retryable" if a retry has nothing to do."""
+    status = view.row.status
+    rule = "only a failed or cancelled job can be retried, or one that has lost results or outputs"
+    message = f"{given_id(view)} is {status}; {rule}"
+    is_unfinished = status in RETRYABLE or view.row.is_restored
+    is_managed = context.node.scheduler.sink.is_managed(view.job)
+    if not is_unfinished and (status is not JobStatus.COMPLETED or is_managed):
+        raise MeshError("not-retryable", message)
+    losses = await inspect_job(context, view)
+    if not is_unfinished and not losses.shards:
+        raise MeshError("not-retryable", "; ".join([message, *_describe_unheard(context, losses)]))
+    return losses
+
+
+def _describe(losses: JobLosses) -> list[str]:
+    if not losses.shards:
+        return []
+    more = f" (and {len(losses.shards) - 1:,} more)" * (len(losses.shards) > 1)
+    return [f"shard {losses.shards[0]}{more} runs again, because what it delivered is missing"]
+
+
+def _describe_unheard(context: DaemonContext, losses: JobLosses) -> list[str]:
+    if not losses.unheard:
+        return []
+    node = losses.unheard[0]
+    more = f" (and {len(losses.unheard) - 1:,} more)" * (len(losses.unheard) > 1)
+    is_able = context.node.router.directory.supports(node, abilities.LOSS_REPAIR)
+    advice = "retry after its next contact" if is_able else "upgrade it and retry"
+    silence = f"{context.names.name_of(node)}{more} has not said what it still keeps"
+    return [f"{silence}, so {advice} if something is missing there"]
+
+
+def _describe_changed_inputs(context: DaemonContext, view: JobView) -> list[str]:
+    """Warn if a published input of a job now has other content, as far as this node knows."""
+    census = context.node.publications.census
+    for shard, label in zip(view.row.spec.shards, view.row.input_names or (), strict=False):
+        if node := shard.held_by:
+            files = context.node.files if node == context.me else census.files_of(node)
+            file = files.get(label.partition(":")[2].partition(SOURCE_MARK)[0])
+            if file is not None and file.cid != shard.input:
+                advice = f"to use the new one, submit with --reuse {given_id(view)}"
+                return [f"{label} has changed, but a retry uses the earlier content; {advice}"]
+    return []
+
+
+def _check_living_candidates(context: DaemonContext, view: JobView) -> None:
+    """Raise "no-candidates" unless a node that is not gone may run a job."""
+    nodes = check_candidates(context, view.row.spec)
+    census = context.node.publications.census
+    knows_all = not context.node.roll_calls or view.row.spec.placement.nodes
+    if nodes and knows_all and all(census.is_lost(node, context.clock.now()) for node in nodes):
+        example = context.names.name_of(nodes[0])
+        message = f"every node that may run {given_id(view)} is gone, such as {example}"
+        advice = "retry when one is back, or submit the job with another placement"
+        raise MeshError("no-candidates", f"{message}; {advice}")
 
 
 async def _find_after_inquiry(context: DaemonContext, job: str) -> JobView:

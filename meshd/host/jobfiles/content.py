@@ -129,6 +129,11 @@ class BlobSet:
     def size(self) -> int:
         return sum(content.size for content in self.blobs.values())
 
+    @property
+    def sources(self) -> dict[Content, Cid]:
+        """The CID of every content that was added. Several may have the same bytes."""
+        return self._names
+
     def add(self, content: Content) -> Cid:
         """Add content as a blob and return its CID.
 

@@ -27,6 +27,7 @@ TAGS: dict[type, str] = {
     core.JobSubmitted: "JobSubmitted",
     core.JobCancelled: "JobCancelled",
     core.JobForgotten: "JobForgotten",
+    core.JobInspected: "JobInspected",
     core.JobRetried: "JobRetried",
     core.ReportJob: "ReportJob",
     core.ServiceWanted: "ServiceWanted",

@@ -65,8 +65,8 @@ def next_attempt(
     The attempt delivers to the sink that has the earlier results, and its deadline starts anew.
 
     Args:
-        damaged: The shards whose delivered results are damaged. They run again, and so do the
-            earlier shards whose outputs they take.
+        damaged: The shards whose delivered results are damaged or lost. They run again, and so
+            do the earlier shards whose outputs they take.
     """
     again = set(damaged)
     for index in reversed(range(view.size) if again else ()):

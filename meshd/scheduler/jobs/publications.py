@@ -11,6 +11,7 @@ publication is therefore in doubt until a guardian of the job says whose run was
 
 from __future__ import annotations
 
+from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -22,20 +23,32 @@ from meshd.core import (
     BlobWanted,
     Effect,
     Event,
+    JobInspected,
+    NodeForgotten,
     OwnerKind,
     PayloadArrived,
     RunReleased,
     ShardFinished,
     Started,
+    StatementAccepted,
     TimerFired,
+    TrustRevoked,
+    VerdictChanged,
 )
 from meshd.core.deadlines import DeadlineReporter
 from meshd.network.courier import Courier
+from meshd.network.files.listings import FileListings
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.holder.held_shard import Lease
+from meshd.scheduler.jobs.outputs.census import OutputCensus
+from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
+from meshd.scheduler.jobs.outputs.losses import LossDetector
+from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
+from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.jobs.unsettled import (
     PUBLICATION_ROW,
     OutputPage,
@@ -53,24 +66,26 @@ from protocols.files import (
     CHANGES_MAX,
     FILE_PORT,
     AskDelivered,
+    CopiesKept,
     CopyOutputs,
+    DiscardOutputs,
+    FileChanges,
+    KeepCopies,
     OutputFile,
     OutputsCopied,
     OutputsSettled,
     PublishOutputs,
     ShardOutputs,
 )
-from protocols.job import OutputsPublished
+from protocols.job import AskKept, OutputsPublished, ShardsKept
 from protocols.packet_labels import PacketLabel
-from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
+from protocols.record import Presence
+from protocols.types import HOUR, Cid, Instant, JobId, NodeId
 
 __all__ = ["PUBLICATION_ROW", "Publications", "publication_rows"]
 
 DOUBT_NS = 24 * HOUR
 """Time after a job's deadline at which files are kept, if no guardian has said whose they are."""
-
-COPY_FETCH_NS = 60 * SECOND
-"""Timeout for fetching the second copy of a file."""
 
 COPIES_MAX = 1_024
 """Maximum number of pages of files that a node copies at a time. More get "fetches-full"."""
@@ -115,7 +130,12 @@ class Publications(DeadlineReporter):
     """Publishes the outputs of accepted runs, copies those of others, and settles both."""
 
     def __init__(
-        self, me: NodeId, router: Router, scheduler: Scheduler, files: PublishedFiles
+        self,
+        me: NodeId,
+        router: Router,
+        scheduler: Scheduler,
+        files: PublishedFiles,
+        listings: FileListings,
     ) -> None:
         self._me = me
         self._router = router
@@ -127,13 +147,42 @@ class Publications(DeadlineReporter):
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}
         self.unsettled = UnsettledPublications(me, router, files, self._courier, self._is_refused)
+        self._add_aftercare(OutputCensus(router, files, listings))
+
+    def _add_aftercare(self, census: OutputCensus) -> None:
+        """Create the parts that look after delivered outputs, and connect the scheduler to them."""
+        router = self._router
+        scheduler = self._scheduler
+        files = self._files
+        courier = self._courier
+        self.census = census
+        self.losses = LossDetector(router, scheduler, census, self.unsettled, self._job_courier)
+        self.disposal = OutputDisposal(router, scheduler, files, census, self.unsettled, courier)
+        self.copies = SecondCopies(files, census, self.unsettled, courier, self._second_holder)
+        self._receiver = CopyReceiver(
+            files, self.copies, courier, scheduler.runner.child_refusal, self.disposal.is_removed
+        )
+        scheduler.add_handler(AskKept, self.losses.on_question)
+        scheduler.add_handler(ShardsKept, self.losses.on_answer)
+        scheduler.coordinator.deliveries.confirm_outputs = self._confirm_outputs
+        scheduler.removals.outputs = self.disposal
+
+    def _confirm_outputs(self, job: ActiveJob, now: Instant) -> tuple[bool, list[Effect]]:
+        if (waiting := self.losses.call_roll(job, now)) is not None:
+            return False, waiting
+        self.report_deadline()
+        return True, self.disposal.on_completing(job, now)
 
     def view(self) -> tuple[UnsettledOutputs, ...]:
         """Return the publications that are in doubt."""
         return self.unsettled.in_doubt()
 
     def next_deadline(self) -> Instant | None:
-        return self.unsettled.retries.next_deadline()
+        return earliest(
+            self.unsettled.retries.next_deadline(),
+            self.copies.retries.next_deadline(),
+            self.disposal.retries.next_deadline(),
+        )
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if type(event) is ShardFinished:
@@ -145,18 +194,29 @@ class Publications(DeadlineReporter):
             case RunReleased(run=run):
                 return self._on_released(run, now)
             case BlobStored() | BlobFailed():
-                return self._on_fetched(event, now) if self._copies else []
+                replaced = self._receiver.on_fetched(event, now) if self._receiver.fetching else []
+                return [*replaced, *(self._on_fetched(event, now) if self._copies else ())]
+            case StatementAccepted(author=node, body=Presence() as presence):
+                self.copies.on_news(node, now)
+                return self.disposal.on_presence(node, presence)
+            case VerdictChanged(node=node) | TrustRevoked(node=node) | NodeForgotten(node=node):
+                self.copies.on_news(node, now)
+                return []
+            case JobInspected(job=job):
+                return self.losses.inspect(job, now)
             case Started(rows=rows):
                 return self._restore(rows, now)
             case _:
                 assert isinstance(event, TimerFired)
-                return self.unsettled.wake(now)
+                return [*self.unsettled.wake(now), *self.copies.wake(now), *self.disposal.wake(now)]
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for file in self._files.view():
             if file.copy is not None:
                 self._router.blob_holders.add(file.cid, self._me)
         self.unsettled.restore(rows, now)
+        self.copies.restore(now)
+        self.disposal.restore(now)
         return []
 
     def _on_payload(self, event: PayloadArrived, now: Instant) -> list[Effect]:
@@ -175,6 +235,21 @@ class Publications(DeadlineReporter):
                 return [self._courier.send(source, answer, now)]
             case OutputsSettled():
                 return self.unsettled.on_answer(source, message, now)
+        return self._on_aftercare(source, message, now)
+
+    def _on_aftercare(self, source: NodeId, message: object, now: Instant) -> list[Effect]:
+        match message:
+            case KeepCopies():
+                return self._receiver.on_request(source, message, now)
+            case CopiesKept():
+                return self.copies.on_reply(source, message, now)
+            case DiscardOutputs():
+                return self.disposal.on_discard(source, message)
+            case FileChanges():  # `FileListings` has applied them.
+                self.disposal.on_changes(message, now)
+                if message.checksum is not None and self.census.is_complete(source):
+                    self.copies.on_listed(source, now)
+                    self.losses.on_listed(source)
         return []
 
     # --- the node that made the files -----------------------------------------------------------
@@ -253,7 +328,7 @@ class Publications(DeadlineReporter):
         if not made.is_published and (refusal := self._refusal((made.outputs, 0), run)):
             code, message = refusal
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
-            made.second = made.second or self._second_holder(made, shard.offer.sink, now)
+            made.second = made.second or self._second_holder(made.refusals, now, shard.offer.sink)
             if made.second is not None:
                 request = CopyOutputs(
                     made.outputs,
@@ -276,9 +351,14 @@ class Publications(DeadlineReporter):
         elif not made.is_published:
             made.is_published = True
             publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, (), made.lost_sinks)
-            effects = self.unsettled.publish(publication, run, now)
+            effects = self._publish(publication, run, now)
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
+
+    def _publish(self, publication: UnsettledOutputs, run: RunFiles, now: Instant) -> list[Effect]:
+        if run.other is not None:
+            self.copies.on_paired(run.other, now)
+        return self.unsettled.publish(publication, run, now)
 
     def _is_refused(self, key: OutputPage, run: RunFiles) -> bool:
         return self._refusal(key, run) is not None
@@ -321,7 +401,9 @@ class Publications(DeadlineReporter):
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
-    def _second_holder(self, made: _Made, sink: NodeId | None, now: Instant) -> NodeId | None:
+    def _second_holder(
+        self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
+    ) -> NodeId | None:
         """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
 
         The order keeps the copy off the ground link and the sink for as long as there is a choice.
@@ -334,7 +416,7 @@ class Publications(DeadlineReporter):
 
         ranks = []
         for node in self._possible_holders():
-            if node in made.refusals or directory.is_gone(node):
+            if node in unfit or directory.is_gone(node):
                 continue
             if path := router.predict(self._me, node, now):
                 idle = directory.members[node].presence.idle
@@ -398,7 +480,7 @@ class Publications(DeadlineReporter):
                 (),
                 request.lost_sinks or 0,
             )
-            effects = self.unsettled.publish(publication, _run_of(request), now)
+            effects = self._publish(publication, _run_of(request), now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
         return [*effects, self._courier.send(maker, reply, now)]
 

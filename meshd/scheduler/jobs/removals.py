@@ -3,6 +3,9 @@
 The node at which a user removes a job deletes its own part at once. In the same commit it stores
 the requests to the guardians and the sink (a transactional outbox), and retransmits them with
 backoff until they are acknowledged. A removal thus survives gaps in contact and restarts.
+
+The same outbox carries the removal of a job's published outputs, under the name of their folder.
+Each holder passes that on to the nodes of its second copies, which the job's home may not know.
 """
 
 from __future__ import annotations
@@ -10,12 +13,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from meshd.base.waits import Backoff
-from meshd.core import Effect, Persist
+from meshd.core import Effect, FilesWanted, Persist
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
@@ -24,6 +27,7 @@ from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.outputs.census import output_folder
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog
 from meshd.scheduler.jobs.sink.sink import Sink
@@ -38,6 +42,9 @@ from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
 REMOVAL_ROW = "removal/"
 """Key prefix of an unacknowledged removal. The job and the node follow, and its value is a time."""
+
+OUTPUT_REMOVAL_ROW = "output-removal/"
+"""Key prefix of an unacknowledged removal of outputs. Their folder and the node follow."""
 
 REMOVALS_MAX = 16_384
 """Maximum number of unacknowledged removals for one node. The oldest is given up first."""
@@ -71,6 +78,29 @@ class _Removed(NamedTuple):
     """The steady time of the removal."""
 
 
+class OutputsIn(NamedTuple):
+    """The published outputs in a job's folder, as the subject of a removal."""
+
+    folder: str
+
+
+Removable = JobId | OutputsIn
+"""The subject of a removal."""
+
+
+class RemovableOutputs(Protocol):
+    """The published outputs of jobs, as far as their removal needs to know them."""
+
+    def holders(self, view: JobView) -> set[NodeId]:
+        """Return the nodes that may hold outputs of an attempt."""
+
+    def may_remove(self, node: NodeId) -> bool:
+        """Return whether a node may have outputs removed here."""
+
+    def remove(self, folder: str) -> tuple[list[Effect], set[NodeId]]:
+        """Remove a job's outputs here, and return the effects and the nodes of the other copies."""
+
+
 class JobRemovals:
     """Deletes ended jobs with all of their attempts, here and on the other nodes that hold them."""
 
@@ -90,8 +120,9 @@ class JobRemovals:
         self._sink = sink
         self._ownership = ownership
         self.log = RemovalLog()
+        self.outputs: RemovableOutputs | None = None
         self._courier = Courier(me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router)
-        self._pending: dict[NodeId, dict[JobId, Instant]] = {}
+        self._pending: dict[NodeId, dict[Removable, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self.retries: RetryQueue[NodeId, JobMessage] = RetryQueue(self._courier, REMOVAL_BACKOFF)
         self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
@@ -99,9 +130,13 @@ class JobRemovals:
         """The final records of removed jobs with `publish`, for the nodes that are in doubt."""
         replicator.answer_if_removed = self._answer_guardian
 
-    def awaited(self, job: JobId) -> list[NodeId]:
-        """Return the nodes that have not confirmed the removal of a job yet."""
+    def awaited(self, job: Removable) -> list[NodeId]:
+        """Return the nodes that have not confirmed the removal of a job or of a folder yet."""
         return sorted(node for node, jobs in self._pending.items() if job in jobs)
+
+    def removed_folders(self, node: NodeId) -> list[str]:
+        """Return the folders whose outputs a user has removed, but which a node may still list."""
+        return [each.folder for each in self._pending.get(node, ()) if isinstance(each, OutputsIn)]
 
     def was_removed(self, job: JobId, home: NodeId) -> bool:
         """Return whether an attempt at a job from this home has been removed recently."""
@@ -166,13 +201,16 @@ class JobRemovals:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
         self.log.restore(rows)
-        own = (row for row in rows if row[0].startswith(REMOVAL_ROW))
+        own = (row for row in rows if row[0].startswith((REMOVAL_ROW, OUTPUT_REMOVAL_ROW)))
         for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
-            job, _, node = key.removeprefix(REMOVAL_ROW).rpartition("/")
-            self._pending.setdefault(NodeId(node), {})[JobId(job)] = at
+            job, _, node = key.partition("/")[2].rpartition("/")
+            subject = JobId(job) if key.startswith(REMOVAL_ROW) else OutputsIn(job)
+            self._pending.setdefault(NodeId(node), {})[subject] = at
             self.retries.add(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
 
-    def remove(self, job: JobId, now: Instant, user: str | None = None) -> list[Effect]:
+    def remove(
+        self, job: JobId, now: Instant, user: str | None = None, *, outputs: bool = False
+    ) -> list[Effect]:
         """Delete a job unless it is running. A node that is not in charge deletes only results.
 
         If this node has no record of the latest attempt, the results are deleted regardless. The
@@ -181,16 +219,38 @@ class JobRemovals:
         Args:
             job: The identity of the job's first attempt.
             user: The user who asks, as in `Requester`.
+            outputs: Whether to remove the job's published outputs too, if this node is in charge.
         """
         views = self._views(job)
         if views and views[-1].row.status is JobStatus.RUNNING:
             return []
         if self.is_in_charge(job):
-            effects = [*self._tell_others(job, views, now), *self._delete(job, views, now)]
+            effects = []
+            if outputs and (folder := output_folder(job, views[0].row)):
+                effects += self._remove_outputs(folder, self.output_holders(job), self._me, now)
+            effects += [*self._tell_others(job, views, now), *self._delete(job, views, now)]
         else:
             effects = self._sink.forget_attempts(job, self._homes(job, views))
         logged = self.log.add(job, Requester(self._me, user)) if effects else []
         return persist_first([*effects, *logged])
+
+    def output_holders(self, job: JobId) -> set[NodeId]:
+        """Return the nodes that may hold published outputs of any attempt at a job."""
+        if self.outputs is None:
+            return set()
+        views = (view for view in self._views(job) if view.row.spec.publish)
+        return {node for view in views for node in self.outputs.holders(view)}
+
+    def _remove_outputs(
+        self, folder: str, holders: set[NodeId], source: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Remove a folder's outputs here, and tell this operator's other holders but `source`."""
+        assert self.outputs is not None
+        effects, partners = self.outputs.remove(folder)
+        for node in sorted((holders | partners) - {self._me, source}):
+            if not self._ownership.is_stranger(node, self._me):
+                effects += self._tell(node, OutputsIn(folder), now)
+        return effects
 
     def on_request(self, source: NodeId, request: RemoveJobs, now: Instant) -> list[Effect]:
         """Delete the jobs that their home or a guardian has removed, and acknowledge all."""
@@ -199,7 +259,10 @@ class JobRemovals:
         for job in request.jobs:
             if deleted := self._remove_for(source, job, now):
                 effects += [*deleted, *self.log.add(job, requesters.get(job, Requester(source)))]
-        answer = self._courier.send(source, JobsRemoved(request.jobs), now)
+        folders = request.outputs if self.outputs and self.outputs.may_remove(source) else None
+        for folder in folders or ():
+            effects += self._remove_outputs(folder, set(), source, now)
+        answer = self._courier.send(source, JobsRemoved(request.jobs, folders), now)
         return persist_first([*effects, answer])
 
     def _remove_for(self, source: NodeId, job: JobId, now: Instant) -> list[Effect]:
@@ -216,9 +279,11 @@ class JobRemovals:
 
     def on_removed(self, source: NodeId, removed: JobsRemoved, now: Instant) -> list[Effect]:
         """Forget the removals that a node has acknowledged, and send it the next ones."""
-        effects = self._end(source, removed.jobs)
+        effects = self._end(source, (*removed.jobs, *map(OutputsIn, removed.outputs or ())))
         if effects and source in self._pending:
             self.retries.add(source, now)
+        if effects and removed.outputs:
+            effects.append(FilesWanted((source,), follow=False))
         return effects
 
     def wake(self, now: Instant) -> list[Effect]:
@@ -234,11 +299,17 @@ class JobRemovals:
 
     def _send(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a node its oldest removals. An earlier release gets them once it is upgraded."""
-        if not self._router.directory.supports(node, abilities.JOB_REMOVAL):
+        supports = self._router.directory.supports
+        pending = self._pending[node] if supports(node, abilities.JOB_REMOVAL) else {}
+        jobs = tuple(islice((j for j in pending if isinstance(j, str)), REMOVED_AT_ONCE_MAX))
+        folders_max = REMOVED_AT_ONCE_MAX if supports(node, abilities.OUTPUT_REMOVAL) else 0
+        folders = tuple(
+            islice((j.folder for j in pending if isinstance(j, OutputsIn)), folders_max)
+        )
+        if not jobs and not folders:
             return self.retries.send(node, [node], None, now)
-        jobs = tuple(islice(self._pending[node], REMOVED_AT_ONCE_MAX))
         by = tuple(self.log.by_job.get(job, Requester(self._me)) for job in jobs)
-        return self.retries.send(node, [node], RemoveJobs(jobs, by), now)
+        return self.retries.send(node, [node], RemoveJobs(jobs, by, folders or None), now)
 
     def _views(self, job: JobId) -> list[JobView]:
         """Return the attempts at a job of which this node has a record, the latest last."""
@@ -282,7 +353,7 @@ class JobRemovals:
         others = sorted(node for node in nodes if node is not None and node != self._me)
         return [effect for node in others for effect in self._tell(node, job, now)]
 
-    def _tell(self, node: NodeId, job: JobId, now: Instant) -> list[Effect]:
+    def _tell(self, node: NodeId, job: Removable, now: Instant) -> list[Effect]:
         pending = self._pending.setdefault(node, {})
         pending[job] = steady = self._router.steady.read(now)
         given_up = self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
@@ -290,7 +361,7 @@ class JobRemovals:
             self.retries.add(node, now)
         return [Persist(_key(job, node), msgspec.json.encode(steady)), *given_up]
 
-    def _end(self, node: NodeId, jobs: Iterable[JobId]) -> list[Effect]:
+    def _end(self, node: NodeId, jobs: Iterable[Removable]) -> list[Effect]:
         pending = self._pending.get(node, {})
         ended = [job for job in jobs if pending.pop(job, None) is not None]
         if not pending:
@@ -338,5 +409,7 @@ class JobRemovals:
             self._recent.popitem(last=False)
 
 
-def _key(job: JobId, node: NodeId) -> str:
+def _key(job: Removable, node: NodeId) -> str:
+    if isinstance(job, OutputsIn):
+        return f"{OUTPUT_REMOVAL_ROW}{job.folder}/{node}"
     return f"{REMOVAL_ROW}{job}/{node}"

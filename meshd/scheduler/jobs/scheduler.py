@@ -303,6 +303,12 @@ class Scheduler:
             Renew: self.coordinator.on_renewal,
         }
 
+    def add_handler(
+        self, kind: type, handler: Callable[[NodeId, Any, Instant], list[Effect]]
+    ) -> None:
+        """Pass one type of job message to a part of the node that is built on the scheduler."""
+        self._handlers[kind] = handler
+
     # --- queries --------------------------------------------------------------------------------
 
     def view(self) -> SchedulerView:
@@ -570,11 +576,12 @@ class Scheduler:
                 return []
             case JobRetried(job=job):
                 view = self.find(job)
-                return [] if view is None else self._retry(view, now)
+                return [] if view is None else self._retry(view, event.lost or (), now)
             case JobCancelled(job=job, user=user):
                 return self._cancel(job, None if user is UNSET else user, now)
             case JobForgotten(job=job, everywhere=True, user=user):
-                return self.removals.remove(job, now, None if user is UNSET else user)
+                by = None if user is UNSET else user
+                return self.removals.remove(job, now, by, outputs=bool(event.outputs))
             case JobForgotten(job=job):
                 return [*self.coordinator.forget(job), *self.sink.forget(job)]
 
@@ -607,11 +614,11 @@ class Scheduler:
             return []
         return self.coordinator.cancel(request.job, now, Requester(source, request.user))
 
-    def _retry(self, view: JobView, now: Instant) -> list[Effect]:
-        """Start a job's next attempt, which also makes its damaged results on this node again."""
+    def _retry(self, view: JobView, lost: tuple[int, ...], now: Instant) -> list[Effect]:
+        """Start a job's next attempt, which also makes its lost and damaged results again."""
         damaged = self.sink.damaged_shards(first_id(view)) if view.sink == self._me else []
         running = len(self.coordinator.store.running)
-        effects = self.coordinator.retry(view, now, damaged)
+        effects = self.coordinator.retry(view, now, {*damaged, *lost})
         has_begun = len(self.coordinator.store.running) > running
         return [*self.sink.forget_damaged(first_id(view)), *effects] if has_begun else effects
 

@@ -121,6 +121,20 @@ class UnsettledPublications:
     def get(self, key: OutputPage) -> UnsettledOutputs | None:
         return self._doubts.get(key) or self._delivered.get(key[0].job, {}).get(key)
 
+    def files(self) -> set[PublishedFile]:
+        """Return the files that may yet be withdrawn."""
+        tables = (self._doubts, *self._delivered.values())
+        return {file for table in tables for each in table.values() for file in each.files}
+
+    def unstage(self, is_removed: Callable[[str], bool]) -> list[Effect]:
+        """Drop the staged runs whose files have such names, so that no answer publishes them."""
+        effects: list[Effect] = []
+        for key, publication in self._doubts.items():
+            if any(is_removed(file.name) for run in publication.staged for file in run.files):
+                self._doubts[key] = replace(publication, staged=())
+                effects.append(self._persist(self._doubts[key]))
+        return effects
+
     def is_full(self, key: OutputPage) -> bool:
         """Return whether no further run of this shard and maker can be kept."""
         publication = self.get(key)

@@ -155,9 +155,15 @@ class Cancel(_JobAction, frozen=True, kw_only=True, tag="cancel"):
 class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
     """An action that starts the next attempt at a failed or cancelled job, at its origin."""
 
+    lost: bool = False
+    """Whether lost results and outputs are made again too, after five seconds of asking around."""
+
 
 class Remove(_JobAction, frozen=True, kw_only=True, tag="remove"):
     """An action that removes an ended job and its results, like `meshd job rm` at its origin."""
+
+    outputs: bool = False
+    """Whether the job's published outputs are removed too, on all their holders."""
 
 
 class Serve(TimedAction, frozen=True, kw_only=True, tag="serve"):

@@ -64,6 +64,10 @@ class Deliveries:
         )
         self.local_sink: Callable[[NodeId, ResultReady, Instant], list[Effect]] | None = None
         """The handler of this node's own sink, which takes tiny results without a packet."""
+        self.confirm_outputs: Callable[[ActiveJob, Instant], tuple[bool, list[Effect]]] = (
+            lambda job, now: (True, [])
+        )
+        """Returns whether a job's published outputs still exist, and the effects of finding out."""
 
     def announce_result(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
         """Extend a finished shard's lease, and announce its result to the sink if that is due."""

@@ -154,6 +154,13 @@ class ShardAdmission:
         is_foreign = self._trust.operator_of(parent) != self._trust.operator_of(self._me)
         return self._trust.distrust_reason(parent) or ("foreign-share" if is_foreign else "")
 
+    def is_colleague(self, node: NodeId) -> bool:
+        """Return whether a node has this one's operator, and may give it work unless it drains."""
+        trust = self._trust
+        is_own = trust.operator_of(node) == trust.operator_of(self._me)
+        is_allowed = self._policy.remote and not trust.distrust_reason(node)
+        return node == self._me or (is_own and is_allowed)
+
     def foreign_quota(self, scheduler: NodeId) -> int | None:
         """Return the number of slots that a node's operator may use, or None if it has no limit."""
         trust = self._trust

@@ -1,0 +1,1 @@
+"""The care of published outputs after their delivery: losses, second copies and removal."""

@@ -1,0 +1,281 @@
+"""Detects that delivered results or published outputs of a job have been lost.
+
+A job that publishes calls the roll of its makers before it completes. An ended job is inspected
+when a user retries it, so that the retry runs the shards whose results or outputs are missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from meshd.core import Effect, FilesWanted
+from meshd.network.courier import Courier
+from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.coordinator.held_inputs import RETURN_NS
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.outputs.census import (
+    EMPTY_LISTING,
+    OutputCensus,
+    output_folder,
+    shard_of,
+)
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
+from meshd.scheduler.jobs.unsettled import UnsettledPublications
+from protocols import abilities
+from protocols.job import AskKept, JobMessage, ShardsKept
+from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
+
+OUTPUTS_LOST = "outputs-lost"
+"""The code of a job some of whose published outputs were lost before it could complete."""
+
+ROLL_CALL_NS = MINUTE
+"""Time for which a job waits for a silent maker to answer, or to be declared dead."""
+
+INSPECTIONS_MAX = 64
+"""Maximum number of ended jobs whose inspection a node remembers. The oldest is forgotten."""
+
+
+class JobLosses(NamedTuple):
+    """The outcome of the inspection of an ended job."""
+
+    shards: tuple[int, ...]
+    """The delivered shards whose results or published outputs are missing."""
+    unheard: tuple[NodeId, ...]
+    """The nodes that have not said what they keep, and whose shards count as present."""
+
+
+@dataclass(slots=True)
+class _Inquiry:
+    """The question which shards of a job some nodes keep. Its times are on the steady clock."""
+
+    since: Instant
+    asked: set[NodeId] = field(default_factory=set)
+    kept: dict[NodeId, int] = field(default_factory=dict)
+    """The answer of each node, with one bit for each shard."""
+    repeat_at: Instant = 0
+    lost_sinks: int = 0
+    is_logged: bool = False
+
+    def lacks(self, node: NodeId, shard: int) -> bool:
+        """Return whether a node has answered that it keeps nothing of a shard."""
+        return node in self.kept and not self.kept[node] >> shard & 1
+
+
+class LossDetector:
+    """Asks sinks and makers which shards they keep, and answers such questions."""
+
+    def __init__(
+        self,
+        router: Router,
+        scheduler: Scheduler,
+        census: OutputCensus,
+        unsettled: UnsettledPublications,
+        courier: Courier[JobMessage],
+    ) -> None:
+        self._me = router.directory.me
+        self._router = router
+        self._scheduler = scheduler
+        self._census = census
+        self._unsettled = unsettled
+        self._courier = courier
+        self._roll_calls: dict[JobId, _Inquiry] = {}
+        self._inspections: dict[JobId, _Inquiry] = {}
+        self._unlisted: dict[JobId, set[NodeId]] = {}
+        """The makers of each inspected job whose lists have not arrived since its inspection."""
+
+    def on_question(self, source: NodeId, question: AskKept, now: Instant) -> list[Effect]:
+        """Say which of a job's results or outputs are here, once staged runs have their names."""
+        job = question.job
+        shards: Iterable[int | None]
+        if question.folder is None:
+            if not self._may_ask(source, job):
+                return []
+            shards = self._sound_results(job)
+        else:  # Every node may list the files.
+            doubts = [each for each in self._unsettled.in_doubt() if each.outputs.job == job]
+            if any(each.staged for each in doubts):
+                return []
+            # The record outlasts a file that a user or a standing job has removed on purpose.
+            recorded = (each.outputs.shard for each in (*doubts, *self._unsettled.delivered(job)))
+            files = self._census.own(question.folder)
+            shards = {*recorded, *(shard_of(file, question.folder) for file in files)}
+        answer = ShardsKept.of(question, [shard for shard in shards if shard is not None])
+        return [self._courier.send(source, answer, now)]
+
+    def _may_ask(self, node: NodeId, job: JobId) -> bool:
+        homes = {row.scheduler for row in self._scheduler.sink.rows_of(job)}
+        return not any(self._scheduler.ownership.is_stranger(node, home) for home in homes)
+
+    def _sound_results(self, job: JobId) -> set[int]:
+        sink = self._scheduler.sink
+        return set(sink.results_of(job)).difference(sink.damaged_shards(job))
+
+    def on_answer(self, source: NodeId, answer: ShardsKept, now: Instant) -> list[Effect]:
+        """Record an answer, unless it is to an earlier inquiry or from an unasked node."""
+        view = self._scheduler.latest_attempt(answer.job) if self._inspections else None
+        for inquiry in (self._roll_calls.get(answer.job), view and self._inspections.get(view.job)):
+            if inquiry and inquiry.since == answer.nonce and source in inquiry.asked:
+                inquiry.kept[source] = int.from_bytes(answer.shards, "little")
+                if job := self._scheduler.coordinator.store.running.get(answer.job):
+                    job.place_by(now)
+        return []
+
+    def on_listed(self, node: NodeId) -> None:
+        """Record that this node's copy of another's list of files is up to date."""
+        for nodes in self._unlisted.values():
+            nodes.discard(node)
+
+    def _can_answer(self, node: NodeId) -> bool:
+        return self._router.directory.supports(node, abilities.LOSS_REPAIR)
+
+    def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
+        return node == self._me or self._router.is_reachable(node, now, PLACEMENT)
+
+    # --- before a job completes -----------------------------------------------------------------
+
+    def call_roll(self, job: ActiveJob, now: Instant) -> list[Effect] | None:
+        """Return None if a job with all its listings may complete, or else the effects of waiting.
+
+        The job is made to fail once outputs have been missing for as long as a reboot takes.
+        """
+        steady = self._router.steady.read(now)
+        stretch = self._router.pace.stretch
+        call = self._roll_call_of(job, steady)
+        waited_ns = steady - call.since
+        makers = _makers(job.view())
+        nodes = sorted(set(makers.values()))
+        lost = {node for node in nodes if self._census.is_lost(node, now)}
+        unheard = [node for node in nodes if node not in lost and node not in call.kept]
+        silent = [node for node in unheard if self._owes_answer(node, now)]
+        missing = self._missing(job, makers, lost, now)
+        if not missing and (not silent or waited_ns >= stretch(ROLL_CALL_NS)):
+            del self._roll_calls[job.name]
+            return None
+        if missing and not call.is_logged:
+            call.is_logged = True
+            text = "[its published outputs are missing; the job fails unless they reappear]\n"
+            job.log.add(now, missing[0], makers[missing[0]], text)
+        is_final = job.row.spec.publish_copies != 2 and any(makers[i] not in lost for i in missing)
+        if is_final or (missing and waited_ns >= stretch(RETURN_NS)):
+            job.fail(OUTPUTS_LOST)
+            del self._roll_calls[job.name]
+            return []
+        effects: list[Effect] = []
+        if steady >= call.repeat_at:
+            call.repeat_at = steady + max(stretch(SECOND), waited_ns // 8)
+            call.asked.update(silent)
+            question = AskKept(job.name, call.since, output_folder(job.name, job.row))
+            effects += [self._courier.send(node, question, now) for node in silent]
+            effects += [FilesWanted(follow=False)] if missing else []
+        job.await_makers(now + call.repeat_at - steady)
+        return effects
+
+    def _roll_call_of(self, job: ActiveJob, steady: Instant) -> _Inquiry:
+        """Return a job's roll call. A new one begins if its shards ran again for a new sink."""
+        call = self._roll_calls.get(job.name)
+        if call is None or call.lost_sinks != len(job.row.sinks):
+            running = self._scheduler.coordinator.store.running
+            self._roll_calls = {name: c for name, c in self._roll_calls.items() if name in running}
+            call = self._roll_calls[job.name] = _Inquiry(steady, lost_sinks=len(job.row.sinks))
+        return call
+
+    def _owes_answer(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a maker can answer now, unless it has failed. No job waits for a pass."""
+        router = self._router
+        if not self._can_answer(node):
+            return False
+        if self._is_in_contact(node, now):
+            return True
+        return not (router.predict(self._me, node, now) or router.outages.is_away(node, now))
+
+    def _missing(
+        self, job: ActiveJob, makers: dict[int, NodeId], lost: set[NodeId], now: Instant
+    ) -> list[int]:
+        """Return the shards whose files are neither on their makers nor listed on another node.
+
+        A row without an epoch comes from an earlier attempt, of which its maker keeps no record.
+        """
+        call = self._roll_calls[job.name]
+        doubted = [
+            shard
+            for shard, node in makers.items()
+            if node in lost or (job.shards[shard].epoch and call.lacks(node, shard))
+        ]
+        held = self._census.by_shard(output_folder(job.name, job.row)) if doubted else {}
+        for shard in doubted:
+            held.setdefault(shard, {}).pop(makers[shard], None)
+        return [i for i in doubted if not self._census.survives(job.shards[i].output, held[i], now)]
+
+    # --- before a job is retried ----------------------------------------------------------------
+
+    def inspect(self, job: JobId, now: Instant) -> list[Effect]:
+        """Ask for what an ended attempt's sink and holders keep. Requests wait for a contact."""
+        view = self._scheduler.find(job)
+        if view is None:
+            return []
+        makers = set(_makers(view).values()) - {self._me}
+        inquiry = self._inspections.pop(job, None) or _Inquiry(self._router.steady.read(now))
+        self._inspections[job] = inquiry
+        in_contact = [node for node in sorted(makers) if self._is_in_contact(node, now)]
+        self._unlisted.setdefault(job, set(makers)).update(in_contact)
+        if len(self._inspections) > INSPECTIONS_MAX:
+            oldest = next(iter(self._inspections))
+            del self._inspections[oldest], self._unlisted[oldest]
+        has_files = view.row.spec.publish or any(shard.held_by for shard in view.row.spec.shards)
+        effects: list[Effect] = [FilesWanted(follow=False)] if has_files else []
+        effects += [FilesWanted(tuple(sorted(makers)), follow=False)] if makers else []
+        if view.sink != self._me and _delivered(view) and self._can_answer(view.sink):
+            inquiry.asked.add(view.sink)
+            if self._is_in_contact(view.sink, now):
+                inquiry.kept.clear()
+            question = AskKept(first_id(view), inquiry.since, None)
+            effects.append(self._courier.send(view.sink, question, now))
+        return effects
+
+    def is_inspecting(self, job: JobId, now: Instant) -> bool:
+        """Return whether a node that is in contact has yet to answer an attempt's inspection."""
+        inquiry = self._inspections.get(job)
+        if inquiry is None:
+            return True
+        unheard = sorted(inquiry.asked.difference(inquiry.kept) | self._unlisted[job])
+        return self._census.is_refreshing() or any(self._is_in_contact(n, now) for n in unheard)
+
+    def losses(self, view: JobView, now: Instant) -> JobLosses:
+        """Return what an ended attempt has lost, according to the answers to its inspection."""
+        census = self._census
+        inquiry = self._inspections.get(view.job) or _Inquiry(0)
+        delivered = _delivered(view)
+        unheard: set[NodeId] = set()
+        if view.sink == self._me:
+            lost = set(delivered) - self._sound_results(first_id(view))
+        elif census.is_lost(view.sink, now):
+            lost = set(delivered)
+        else:
+            lost = {shard for shard in delivered if inquiry.lacks(view.sink, shard)}
+            unheard.update([view.sink] if delivered and view.sink not in inquiry.kept else [])
+        makers = _makers(view)
+        unlisted = self._unlisted.get(view.job, set(makers.values()) - {self._me})
+        held = census.by_shard(output_folder(view.job, view.row)) if makers else {}
+        for shard, maker in makers.items():
+            if maker in unlisted and not census.is_lost(maker, now):
+                unheard.add(maker)
+            elif not census.survives(delivered[shard].output, held.get(shard, {}), now):
+                lost.add(shard)
+        return JobLosses(tuple(sorted(lost)), tuple(sorted(unheard)))
+
+
+def _delivered(view: JobView) -> dict[int, ShardRow]:
+    """Return the rows of the results that a job has delivered, by shard."""
+    return {i: view.rows[i] for i in view.result_shards if view.rows[i].phase is Phase.DELIVERED}
+
+
+def _makers(view: JobView) -> dict[int, NodeId]:
+    """Return the node that has published the files of each delivered shard that has any."""
+    rows = _delivered(view) if view.row.spec.publish else {}
+    makers = {i: row.maker or row.holder for i, row in rows.items() if row.output != EMPTY_LISTING}
+    return {shard: node for shard, node in makers.items() if node is not None}
