@@ -52,6 +52,7 @@ from meshd.cli.output import (
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
+from meshd.client.sent_files import request_retry
 from meshd.client.upload import STRICT_TIMEOUT_S, submit_job
 from meshd.host.adapters.terminal import (
     can_redraw,
@@ -764,12 +765,13 @@ def retry(
 ) -> None:
     """Run the shards of a failed or cancelled job that have no result, and wait for them.
 
-    The job keeps its id and the results that it has, and its deadline starts anew.
+    The job keeps its id and the results that it has, and its deadline starts anew. Shards whose
+    results or published outputs are lost run again too, even if the job has completed.
 
     Example: meshd job retry 3f2a
     """
     client = Client(home)
-    answer = client.post(job_path(job, "/retry"))
+    answer = request_retry(client, job)
     for warning in answer.get("warnings", ()):
         print_warning(warning)
     if not detach:

@@ -178,11 +178,12 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.cancel, id))
 
-    async def remove_job(self, id: str) -> dict[str, Any]:
+    async def remove_job(self, id: str, *, outputs: bool = False) -> dict[str, Any]:
         """Delete an ended job and its results, also on its guardians and its sink.
 
         Args:
             id: The job's id, or a prefix of it.
+            outputs: Whether to remove the job's published outputs too, on all their holders.
 
         Returns:
             A `RemovedJob` record. Its "pending" names the nodes that have yet to confirm.
@@ -192,10 +193,12 @@ class AsyncMesh:
                 "still-running" if the job has not ended, "job-in-use" if it is part of a service,
                 or "not-leading" if another node must remove it.
         """
-        return await self._run(partial(self._mesh.remove_job, id))
+        return await self._run(partial(self._mesh.remove_job, id, outputs=outputs))
 
     async def retry(self, id: str) -> dict[str, Any]:
         """Run the shards of a failed or cancelled job that have no result, without waiting.
+
+        Shards whose results or published outputs are lost run again too, even in a completed job.
 
         Args:
             id: The job's id, or a prefix of it.

@@ -20,6 +20,7 @@ from meshd.client.job_listing import list_jobs
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files, publish_file, remove_files
 from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
+from meshd.client.sent_files import remember_files, request_retry
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob
@@ -210,6 +211,7 @@ class Mesh:
             _log.warning(warning)
         if ended and "outputs" in ended[0]:
             return [self._client.output(row) for row in ended[0]["outputs"]]
+        remember_files(accepted, built.blobs)
         self.wait(accepted["job"])
         return self.result(accepted["job"])
 
@@ -391,11 +393,12 @@ class Mesh:
         """
         return dict(self._client.post(job_path(id, "/cancel")))
 
-    def remove_job(self, id: str) -> dict[str, Any]:
+    def remove_job(self, id: str, *, outputs: bool = False) -> dict[str, Any]:
         """Delete an ended job and its results, also on its guardians and its sink.
 
         Args:
             id: The job's id, or a prefix of it.
+            outputs: Whether to remove the job's published outputs too, on all their holders.
 
         Returns:
             A `RemovedJob` record. Its "pending" names the nodes that have yet to confirm.
@@ -405,10 +408,13 @@ class Mesh:
                 "still-running" if the job has not ended, "job-in-use" if it is part of a service,
                 or "not-leading" if another node must remove it.
         """
-        return dict(self._client.post(job_path(id, "/remove")))
+        options = {"outputs": True} if outputs else {}  # Release 0.5.0 refuses the key.
+        return dict(self._client.post(job_path(id, "/remove"), **options))
 
     def retry(self, id: str) -> dict[str, Any]:
         """Run the shards of a failed or cancelled job that have no result, without waiting.
+
+        Shards whose results or published outputs are lost run again too, even in a completed job.
 
         The job keeps its id and its delivered results, and its deadline starts anew.
 
@@ -422,10 +428,13 @@ class Mesh:
             NotFound: "unknown-job" if the daemon has no such job.
             InputError: "ambiguous-job" if `id` is a prefix of several job ids, or "blob-missing" if
                 the job's files are no longer stored.
-            MeshError: "not-retryable" if the job has neither failed nor been cancelled, or
+            MeshError: "not-retryable" if the job is running or lacks nothing, or
                 "not-leading" if it was submitted to another node.
         """
-        return dict(self._client.post(job_path(id, "/retry")))
+        answer = request_retry(self._client, id)
+        for warning in answer.get("warnings", ()):
+            _log.warning(warning)
+        return answer
 
     # --- published files ------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from meshd.client.connection import Client
+from meshd.client.sent_files import remember_files
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -58,6 +59,7 @@ def submit_job(
             raise
         del body["warnings"]
         accepted = _submit(client, body, strict_s)
+    remember_files(accepted, job.blobs)
     warnings = dict.fromkeys([*job.warnings, *accepted.get("warnings", ())])
     return accepted | {"warnings": list(warnings)}
 

@@ -7,6 +7,7 @@ from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistory
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.job import DISPLACED, PREEMPTED
 
@@ -34,6 +35,9 @@ def diagnose_job(
     if view.row.is_restored:
         cause = "this node was restored from a backup, and no guardian has reported on the job"
         return f"{cause}; wait for one, or run the job again with `meshd job retry`"
+    if view.row.code == OUTPUTS_LOST:
+        cause = "a node was lost with outputs that it had published"
+        return f"{cause}; `meshd job result --partial` shows them, and `meshd job retry` makes them"
     messages = (row.message for row in view.rows if row.code == view.row.code and row.message)
     if view.row.code and (message := next(messages, "")):
         return message

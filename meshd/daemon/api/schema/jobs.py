@@ -422,6 +422,8 @@ class RemoveJobRequest(Request, frozen=True):
     """Whether to delete incomplete results although this node cannot tell if their job has ended.
     A job that is known to be running is still refused.
     """
+    outputs: bool = False
+    """Whether to remove the job's published outputs too, on all nodes that hold them."""
 
 
 class RemovedJob(msgspec.Struct):
@@ -434,9 +436,13 @@ class RemovedJob(msgspec.Struct):
     bytes: int
     """Total size of those results. Content that something else uses stays in the store."""
     pending: list[str]
-    """Names of the job's guardians and sinks that have not confirmed the removal yet. They are
-    told at their next contact, unless they run release 0.4.0 or earlier.
+    """Names of the job's guardians, sinks and holders that have not confirmed the removal yet.
+    They are told at their next contact, or once they run a release that can do it.
     """
+    output_holders: list[str] = []
+    """Names of the nodes that are told to remove the job's published outputs."""
+    outputs_kept_by: list[str] = []
+    """Names of other operators' nodes, whose copies of the outputs only they can remove."""
 
 
 class JobLogLine(msgspec.Struct):

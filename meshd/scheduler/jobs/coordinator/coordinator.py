@@ -637,7 +637,8 @@ class JobCoordinator:
     def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
         """Propose a result that the sink has stored to the job's Raft group.
 
-        If it is the last result, the end of the job is proposed in the same commit.
+        If it is the last result, the end of the job is proposed in the same commit, unless the
+        job has published outputs to confirm.
         """
         row = job.shards[stored.shard]
         if row.phase is not Phase.FINISHED:
@@ -645,7 +646,11 @@ class JobCoordinator:
         job.announcements.on_answered(stored.shard, is_stored=True)  # The commit may have to wait.
         shard = job.shard_of(stored.shard)
         rows = result_rows(job, {shard: row.delivered(stored)})
-        if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):
+        if (
+            stages.is_last(job, shard)
+            and job.allows(JobEvent.FINISHED)
+            and not job.row.spec.publish
+        ):
             self.store.begin_ending(job, JobEvent.FINISHED)
             self.queue.remove(job, now)
             rows |= end_row(replace(job.row, status=JobStatus.COMPLETED, ended_at=now))
@@ -734,7 +739,12 @@ class JobCoordinator:
         if not job.allows(JobEvent.FINISHED):
             return []
         if job.count[Phase.DELIVERED] == len(job.shards):
-            return self._end(job, JobStatus.COMPLETED, "", now, JobEvent.FINISHED)
+            is_whole, effects = (
+                self.deliveries.confirm_outputs(job, now) if job.row.spec.publish else (True, [])
+            )
+            if is_whole:
+                return [*self._end(job, JobStatus.COMPLETED, "", now, JobEvent.FINISHED), *effects]
+            return self._settle(job, now) if job.failure_code else effects
         if job.is_exhausted:
             code = job.shards[min(job.failed)].code
             return self._end(job, JobStatus.FAILED, code, now, JobEvent.FINISHED)
