@@ -15,8 +15,9 @@ from collections import Counter
 from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
-from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
+from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import jobs_in, raft_state_in
@@ -111,6 +112,9 @@ class JobSurvival:
             return
         require(view is not None, "no accepted job is lost", log.job)
         assert view is not None
+        is_stopped = not is_over or view.row.code == OUTPUTS_LOST
+        if is_stopped and waive(self._reached, Waiver.LOST_RESULTS, self._has_lost_maker(view)):
+            return
         require(is_over, "an accepted job ends", log.job, view)
         if view.row.status is JobStatus.COMPLETED:
             self._check_results(view, log)
@@ -128,6 +132,15 @@ class JobSurvival:
             or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view, log))
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
+
+    def _has_lost_maker(self, view: JobView) -> bool:
+        """Return whether a job has all its listings, but has lost every holder of some output."""
+        rows = {shard: view.rows[shard] for shard in view.result_shards}
+        if not view.row.spec.publish or any(r.phase is not Phase.DELIVERED for r in rows.values()):
+            return False
+        struck = self._gone | {loss.node for loss in self._simulator.disk_faults}
+        is_enough = len(struck) >= (view.row.spec.publish_copies or 1)
+        return is_enough and any((row.maker or row.holder) in struck for row in rows.values())
 
     def _has_failed_alone(self, view: JobView) -> bool:
         """Return whether a job has failed for a missing blob at the only member of its group."""
