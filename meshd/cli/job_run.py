@@ -73,7 +73,7 @@ Predecessor = Annotated[
 Gather = Annotated[
     bool,
     typer.Option(
-        "--gather", help="With --outputs-of, run one shard that reads all outputs, as for a sum."
+        "--gather", help="Run one shard that reads all files of --outputs-of, as for a sum."
     ),
 ]
 PublishedOn = Annotated[

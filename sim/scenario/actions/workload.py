@@ -115,7 +115,7 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     its outputs, which `published` narrows.
     """
     takes: Literal["each", "all"] | UnsetType = UNSET
-    """With "all", the first stage has one shard, which reads all files of `outputs_of`."""
+    """Whether the first stage has a shard for each file of `outputs_of`, or one for all."""
     user: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
     """The user whose fair share the job counts against. By default it is the node's owner."""
     cores: Annotated[int, Meta(ge=1, le=1_024)] | UnsetType = UNSET
