@@ -56,6 +56,15 @@ def test_a_shard_leaves_its_input_only_for_a_node_that_would_be_idle(slots, hold
     assert makers(world, held(world, holders)) == nodes
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("estimate_s", [0.02, 1.0])
+def test_a_job_of_several_rounds_stays_with_its_inputs(estimate_s):
+    world = star(a=1, b=1)
+    holders = "a" * 80 + "b" * 80
+    nodes = makers(world, held(world, holders), estimate_s)
+    assert sum(node != holder for node, holder in zip(nodes, holders, strict=True)) <= 8
+
+
 def test_pipelines_begin_at_their_inputs():
     world = star(a=1, b=1)
     shards = (*held(world, "aabb", 200_000), *(ShardSpec(stage=1, takes=(i,)) for i in range(4)))

@@ -188,6 +188,7 @@ class ActiveJob:
         self.gangs = gangs_of(spec) if self.staged and not self.reuse else {}
         if self.staged:
             self.ready.rank(spec, self.consumers)
+        self.ready.interleave(spec)
         for number in self.waiting:
             self.ready.add(number, self.shard_of(number))
         for shard in range(len(self.copies)):
