@@ -101,11 +101,13 @@ def _input_names(
         work = job.works[stage]
         labels = [file.label for file in held.get(stage, ())]
         names += labels or work.input_names or [str(work.input)] * count
-    length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards))
-    shown = []
+    texts = []
     for name, shard in zip(cycle(names), shards):  # Each stage of a split model repeats the names.
         text = os.fsencode(name).decode(errors="backslashreplace") if shard["input"] else ""
-        shown.append(text if len(text) <= length_max else f"...{text[3 - length_max :]}")
+        texts.append(text)
+    is_crowded = sum(map(len, texts)) > INPUT_NAMES_CHARS_MAX
+    length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards)) if is_crowded else 255
+    shown = [text if len(text) <= length_max else f"...{text[3 - length_max :]}" for text in texts]
     return tuple(shown) if any(shown) else ()
 
 
