@@ -152,6 +152,8 @@ class Deliveries:
     ) -> list[Effect]:
         """Deliver the listing of a run's published files."""
         job.announcements.of(reply.shard).is_published = True
+        if job.shards[reply.shard].reused and not reply.second and _is_publishing(job, holder):
+            return self.announce_result(job, reply.shard, now)  # One list covers a whole batch.
         # A job that is submitted here next finds the files without waiting for gossip.
         listed = FilesWanted((holder, reply.second) if reply.second else (holder,), follow=False)
         return [listed, *self.announce_result(job, reply.shard, now)]
@@ -216,6 +218,13 @@ class Deliveries:
         job.put(shard, own)
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
+
+
+def _is_publishing(job: ActiveJob, holder: NodeId) -> bool:
+    """Return whether a node has yet to answer a request to publish some of a job's files."""
+    rows = reversed(job.announcements.rows.items())
+    asked = (number for number, each in rows if each.asked_at and not each.is_published)
+    return any(job.shards[number].holder == holder for number in asked)
 
 
 def mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
