@@ -159,6 +159,8 @@ class JobSurvival:
         is_falsified = any(
             parse_id(view.job).first == parse_id(job).first for job in self._recorder.falsified
         )
+        # `ReusedOutputs` checks that a reused result was made from the same inputs.
+        is_falsified |= bool(view.row.spec.reuse and self._recorder.falsified)
         unchecked = _unchecked(view) if is_falsified else set()
         taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
         shards = view.shards[: view.size]

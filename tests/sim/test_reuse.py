@@ -16,6 +16,7 @@ from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import ModelledWorkers, expected_outputs
 from tests.sim.file_worlds import own
 from tests.sim.sample_worlds import cabled
+from tests.stored_scenarios import violation_in
 
 pytestmark = pytest.mark.long
 
@@ -215,3 +216,7 @@ def test_the_forecast_names_the_shards_that_would_run_and_why(mesh):
         5: "lost",
         6: "it runs if the output of shard 3 changes",
     }
+
+
+def test_a_wrong_result_is_inherited_only_without_verification():
+    assert violation_in("falsified-result-reused") == ""
