@@ -15,6 +15,7 @@ from meshd.daemon.api.schema.jobs import (
     ResultRequest,
 )
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_following import diagnose_following
 from meshd.daemon.handlers.job_lookup import check_not_expired, find_results
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import (
@@ -135,7 +136,8 @@ class JobResults:
                 check_not_expired(self._context, identity, name)
             if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
                 some = f"; --partial gives {len(outputs)} of {total} shards" if outputs else ""
-                raise MeshError("job-failed", f"{name} {describe_end(view)}: no result{some}")
+                cause = diagnose_following(self._context, view) or "no result"
+                raise MeshError("job-failed", f"{name} {describe_end(view)}: {cause}{some}")
             if view is not None and view.row.status is JobStatus.COMPLETED:
                 message = f"the results of {name} are no longer here: "
                 message += "they were removed, or a full sink has evicted them"

@@ -32,6 +32,7 @@ async def test_only_a_users_own_publishing_job_can_be_followed(fast_group) -> No
     await jobs.cancel("first")
     await until(lambda: jobs.get("next").status == "failed")
     assert jobs.get("next").message.startswith("it follows first, which was cancelled")
+    assert "it follows first" in (await shared.ask(alice, "GET", "/jobs/next/result")).text
     assert code_of(await shared.ask(alice, "POST", "/jobs/next/retry")) == "not-retryable"
 
 
