@@ -185,6 +185,7 @@ def test_a_new_leader_asks_for_a_predecessor_that_it_does_not_guard(monkeypatch)
 
 @long
 @pytest.mark.parametrize("fault", ["cancel", "restart", "kill"])
+@pytest.mark.extended
 def test_a_start_that_is_not_committed_yet_survives_a_fault(fault):
     world = mesh()
     job = first(world, sink=world.host("d").id)
@@ -221,6 +222,7 @@ def test_a_guardian_refuses_a_start_that_is_malformed_or_changes():
 
 
 @long
+@pytest.mark.extended
 def test_three_jobs_are_submitted_at_once_before_a_gap_of_hours():
     world = passes()
     on_sat = PlacementSpec(nodes=(world.host("sat").id,))
