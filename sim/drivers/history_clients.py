@@ -184,7 +184,7 @@ class _JobClients:
         if isinstance(event, JobSubmitted):
             self._first_ids[event.job] = event.job
             spec = msgspec.msgpack.decode(event.spec, type=JobSpec)
-            return self._invoke(host, event.job, _submission(event.job, spec), spec)
+            return self._invoke(host, event.job, self._submission(event.job, spec), spec)
         view = host.node.scheduler.find(event.job) if host.node else None
         if view is None:
             return
@@ -193,7 +193,7 @@ class _JobClients:
             self._requests.invoke(host, event.job, CancelJob(job, attempt_number(view)))
         elif attempt := next_attempt_id(view):
             self._first_ids[attempt] = job
-            retry = _submission(job, view.row.spec, attempt_number(view) + 1)
+            retry = self._submission(job, view.row.spec, attempt_number(view) + 1)
             retry = replace(retry, content=_content(submitted_spec(view.row)))
             self._invoke(host, attempt, retry, view.row.spec)
 
@@ -203,11 +203,17 @@ class _JobClients:
             self._following[attempt] = submission
         self._requests.invoke(host, attempt, submission)
 
+    def _submission(self, job: JobId, spec: JobSpec, attempt: int = 1) -> StartJob:
+        taken = {taken for shard in spec.shards for taken in shard.takes}
+        outputs = enumerate(expected_outputs(spec, job, self._world.recorder.equivalents))
+        expected = {shard: str(output) for shard, output in outputs if shard not in taken}
+        return StartJob(job, _content(spec), expected, attempt)
+
     def _learn_answers(self, view: JobView | None) -> None:
         """Fill in the right answers of a following job. `FollowedOutputs` checks its inputs."""
         if view is not None and not view.row.awaits_outputs:
             expected = self._following.pop(view.job).expected
-            expected.update(_submission(first_id(view), view.row.spec).expected)
+            expected.update(self._submission(first_id(view), view.row.spec).expected)
 
     def on_report(self, host: Host, report: ReportJob) -> None:
         job = self._first_ids.get(report.job)
@@ -356,13 +362,6 @@ def _survivors(world: World) -> Iterator[tuple[Host, Node]]:
     for host in list(world.hosts.values()):
         if host.node is not None and host.name not in world.revoked:
             yield host, host.node
-
-
-def _submission(job: JobId, spec: JobSpec, attempt: int = 1) -> StartJob:
-    taken = {taken for shard in spec.shards for taken in shard.takes}
-    outputs = enumerate(expected_outputs(spec, job))
-    expected = {shard: str(output) for shard, output in outputs if shard not in taken}
-    return StartJob(job, _content(spec), expected, attempt)
 
 
 def _content(spec: JobSpec) -> str:

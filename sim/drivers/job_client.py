@@ -60,9 +60,10 @@ class JobClient:
         view = world.job(JobId(result.name))
         if view is None or result.shard is None:
             raise ScenarioError(f"cannot check a result: no running node has the job {result.name}")
-        expected = expected_outputs(view.row.spec, view.row.retry_of or view.job)[result.shard]
+        equivalents = world.recorder.equivalents
+        expected = expected_outputs(view.row.spec, view.row.retry_of or view.job, equivalents)
         output = view.shards[result.shard].row.output
-        return output is not None and world.recorder.equivalents.get(output, output) == expected
+        return output is not None and equivalents.get(output, output) == expected[result.shard]
 
     def _submit(self, action: Submit) -> str:
         world = self._world

@@ -397,12 +397,15 @@ def expected_file_output(spec: JobSpec, file: Cid, *, is_urgent: bool) -> Cid:
     return cid_of_compacted(_sized(output, command, is_urgent and has_urgent_size))
 
 
-def expected_outputs(spec: JobSpec, job: str = "") -> list[Cid]:
+def expected_outputs(
+    spec: JobSpec, job: str = "", equivalents: dict[Cid, Cid] | None = None
+) -> list[Cid]:
     """Return the CID of the correct modelled output of each shard of a job, in shard order.
 
     Args:
         job: The identity of the job's first attempt. The results of a job with `publish` list
             their files by names that contain it.
+        equivalents: The expected output that each varying one stands for, if it is an input.
     """
     outputs: list[Cid] = []
     taken_shards = {taken for shard in spec.shards for taken in shard.takes}
@@ -410,6 +413,8 @@ def expected_outputs(spec: JobSpec, job: str = "") -> list[Cid]:
         work = spec.work(shard)
         own = () if shard.input is None else (shard.input,)
         inputs = (*own, *(shard.more_inputs or ()), *(outputs[taken] for taken in shard.takes))
+        if equivalents:
+            inputs = tuple(equivalents.get(cid, cid) for cid in inputs)
         given = ShardInputs(work.kind, work.model, inputs, shard.command)
         output = _sized(modelled_output(given), shard.command)
         if spec.publish and index not in taken_shards:

@@ -164,7 +164,9 @@ class JobSurvival:
         unchecked = _unchecked(view) if is_falsified else set()
         taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
         shards = view.shards[: view.size]
-        outputs = expected_outputs(view.row.spec, view.row.retry_of or view.job)
+        outputs = expected_outputs(
+            view.row.spec, view.row.retry_of or view.job, self._recorder.equivalents
+        )
         for shard, expected in zip(shards, outputs, strict=True):
             # An intermediate shard may end without an output, once its consumers are delivered.
             if shard.index in taken:
