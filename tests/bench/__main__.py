@@ -29,6 +29,7 @@ from tests.bench import (
     planet,
     quiet,
     releases,
+    reruns,
     routes,
     sandbox,
     scale,
@@ -74,6 +75,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "planet": planet.show,
     "executor": executor.show,
     "jobs": overhead.show,
+    "reruns": reruns.show,
     "sandbox": sandbox.show,
     "serving": serving.show,
     "shapes": model_shapes.show,
@@ -89,7 +91,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits", "releases", "load", "quiet"),
+    *("pair", "filing", "emulator", "waits", "releases", "load", "quiet", "reruns"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

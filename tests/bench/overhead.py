@@ -47,7 +47,7 @@ def busy_ms(mesh_line: Line, mesh: Mesh, module: Path) -> tuple[float, float]:
     """Return the slowest ping while all slots are idle, and the slowest while all are busy."""
     idle = max(round_trips_ms(mesh_line, BUSY_S))
     limits = Limits(wall_s=2 * BUSY_S)
-    job = Job(kind="wasm", model=str(module), range=(0, DAEMONS), shards=DAEMONS, limits=limits)
+    job = Job(kind="wasm", model=str(module), shards=DAEMONS, limits=limits)
     name = mesh.submit(job)
     mesh_line.until(lambda: mesh.job(name)["counts"]["held"] == DAEMONS)
     busy = max(round_trips_ms(mesh_line, BUSY_S))
