@@ -29,7 +29,13 @@ from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
-from sim.fuzz.sometimes import SEEDS_TO_REACH_ALL, SOMETIMES, UNATTENDED_SOMETIMES, never_reached
+from sim.fuzz.sometimes import (
+    CHAIN_SOMETIMES,
+    SEEDS_TO_REACH_ALL,
+    SOMETIMES,
+    UNATTENDED_SOMETIMES,
+    never_reached,
+)
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from sim.invariants.waivers import Waiver
 from sim.scenario.files import read_scenario, to_toml
@@ -80,7 +86,7 @@ Chains = Annotated[
     typer.Option(
         "--chains",
         help=f"Add {CHAIN_SEEDS.start:,} to each seed. In those seeds, faults strike while jobs "
-        "publish their outputs.",
+        "publish, follow and reuse outputs.",
     ),
 ]
 FailingScenario = Annotated[
@@ -123,11 +129,7 @@ def swarm(
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
     is_filtered = passes or truth or overload or versions
-    if unattended + chains + (is_filtered or cluster) > 1:
-        option = "--unattended" if unattended else "--chains"
-        raise InputError("bad-options", f"{option} has seeds of its own: give no other kind")
-    first += CLUSTER_FIRST_SEED * cluster + UNATTENDED_FIRST_SEED * unattended
-    first += CHAIN_SEEDS.start * chains
+    first += _offset(is_filtered=is_filtered, cluster=cluster, unattended=unattended, chains=chains)
     goals = _goals_of(first)
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
@@ -154,10 +156,20 @@ def swarm(
         raise typer.Exit(EXIT_UNMET)
 
 
+def _offset(*, is_filtered: bool, cluster: bool, unattended: bool, chains: bool) -> int:
+    """Return the first seed of the chosen kind, or raise `InputError` if the kinds conflict."""
+    if unattended + chains + (is_filtered or cluster) > 1:
+        option = "--unattended" if unattended else "--chains"
+        raise InputError("bad-options", f"{option} has seeds of its own: give no other kind")
+    if chains:
+        return CHAIN_SEEDS.start
+    return CLUSTER_FIRST_SEED * cluster + UNATTENDED_FIRST_SEED * unattended
+
+
 def _goals_of(seed: int) -> tuple[str, ...]:
     """Return the states that a long campaign of this kind of seed must reach."""
     if seed in CHAIN_SEEDS:
-        return ()
+        return CHAIN_SOMETIMES
     return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
 
 

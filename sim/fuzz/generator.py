@@ -108,7 +108,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 def _generate_without_removal(seed: int) -> GeneratedScenario:
     if seed in CHAIN_SEEDS:
         chain = ChainScenario(random_stream(seed, "chains"))
-        return GeneratedScenario(seed, chain.draw(f"swarm-{seed}"), "chain", chain.faults)
+        draw = chain.reruns if seed % 2 else chain.one_job
+        return GeneratedScenario(seed, draw(f"swarm-{seed}"), "chain", chain.faults)
     if seed >= UNATTENDED_FIRST_SEED:
         return _generate_unattended_scenario(seed)
     rng = random_stream(seed, "passes")

@@ -107,6 +107,13 @@ UNATTENDED_SOMETIMES = (
 )
 """The labels that a campaign of the seeds with unattended nodes must reach instead."""
 
+CHAIN_SOMETIMES = (
+    "a job took the outputs of another",
+    "a shard was reused",
+    "an output to reuse had gone",
+)
+"""The labels that a campaign of the seeds with chains of jobs must reach instead."""
+
 SEEDS_TO_REACH_ALL = 500
 """Number of seeds from which a campaign fails if it has not reached every state in `SOMETIMES`."""
 

@@ -82,6 +82,8 @@ def _random_scenarios() -> Iterator[Step]:
         yield Step(f"swarm-{first}", (sys.executable, "-m", "sim.cli", "swarm", *seeds))
     unattended = ("swarm", "--unattended", "--seeds", "500", "--processes", "1")
     yield Step("swarm-unattended", (sys.executable, "-m", "sim.cli", *unattended))
+    chains = ("swarm", "--chains", "--seeds", "500", "--processes", "1")
+    yield Step("swarm-chains", (sys.executable, "-m", "sim.cli", *chains))
     names = [kind.__name__ for kind in ALTERED_TYPES]
     for part in range(ODD_PEER_STEPS):
         only = ("--only", *names[part::ODD_PEER_STEPS])
