@@ -41,7 +41,7 @@ Force = Annotated[
 
 Outputs = Annotated[
     bool,
-    typer.Option("--outputs", help="Also remove the jobs' published outputs, on all holders."),
+    typer.Option("--outputs", help="Remove the jobs' published outputs too, on all holders."),
 ]
 
 
