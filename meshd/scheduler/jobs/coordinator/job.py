@@ -70,7 +70,7 @@ class ActiveJob:
     state: JobState
     timers: LeaseTimers
     claims: Claims
-    keys: ShardKeys
+    shard_keys: ShardKeys
     _stir: Callable[[], None]
     """Tells the store that the job's next deadline may have changed."""
     announcements: Announcements = field(default_factory=Announcements)
@@ -162,7 +162,7 @@ class ActiveJob:
             log=JobLog(),
             timers=LeaseTimers(shards, stir),
             claims=Claims(stir),
-            keys=ShardKeys(row),
+            shard_keys=ShardKeys(row),
             _stir=stir,
             state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
             count=Counter(shard.phase for shard in shards),

@@ -61,7 +61,7 @@ class Reuse:
         if row.reused:
             run = row.run and replace(row.run, output=row.output, folder=folder)
         elif self._is_reusable(job, number, row.holder) and (
-            key := job.keys.of(shard, job.outputs)
+            key := job.shard_keys.of(shard, job.outputs)
         ):
             votes = job.voting_rule(shard).agree
             run = CachedRun(key, row.output, row.out_files, row.holder, votes, folder)
@@ -149,7 +149,7 @@ def _look_up(job: ActiveJob, state: ReuseState, shard: int, now: Instant) -> boo
     is_recalled = job.shards[shard].reused and shard not in waiting
     if not waiting or is_recalled or shard in job.outputs or shard in job.abandoned:
         return False
-    key = job.keys.of(shard, ChainMap(job.outputs, state.expected))
+    key = job.shard_keys.of(shard, ChainMap(job.outputs, state.expected))
     run = state.set_aside.get(shard)
     is_untouched = waiting == rows and job.being_placed.isdisjoint(rows)
     # A node that has only stalled or restarted still has the output, and is asked once more.

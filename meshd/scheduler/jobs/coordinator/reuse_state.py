@@ -23,6 +23,6 @@ class ReuseState:
     set_aside: dict[int, CachedRun] = field(default_factory=dict)
     """The shards that were found, and whose nodes have not been asked for the outputs."""
     needed: dict[NodeId, dict[int, None]] = field(default_factory=dict)
-    """Those of them whose outputs are needed, by the node that should have them."""
+    """The shards in `set_aside` whose outputs are needed, by the node that should have them."""
     recalls: Counter[int] = field(default_factory=Counter)
     """Number of chances of a recall that each shard has used up."""
