@@ -626,6 +626,8 @@ class Scheduler:
         self, event: ShardFinished | ShardLogged | ShardCheckpointed, now: Instant
     ) -> list[Effect]:
         match event:
+            case ShardFinished() if event.run in self.runner.recalls.pending:  # It frees no slot.
+                return self.runner.on_finished(event, now)
             case ShardFinished():
                 return [*self.runner.on_finished(event, now), *self.stealing.maybe_steal(now)]
             case ShardLogged():

@@ -118,7 +118,7 @@ class Deliveries:
         return self._send(job, ready, now)
 
     def _send(self, job: ActiveJob, ready: ResultReady, now: Instant) -> list[Effect]:
-        if self.local_sink and job.sink == self._me and is_tiny(job):
+        if self.local_sink and job.sink == self._me and (is_tiny(job) or job.reuse):
             return self.local_sink(self._me, ready, now)
         sent = self._grants.messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, ready.shard)
@@ -172,7 +172,7 @@ class Deliveries:
         self, job: ActiveJob, results: Mapping[int, ShardRow], now: Instant
     ) -> list[Effect]:
         """Deliver the results of one commit. The tiny shards of a holder share their `Release`."""
-        is_batch = is_tiny(job)
+        is_batch = is_tiny(job) or (job.reuse is not None and job.results == len(job.shards))
         releases = self._grants.release_batch(job, results, now) if is_batch else []
         effects: list[Effect] = []
         for number, result in results.items():

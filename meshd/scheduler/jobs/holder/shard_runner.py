@@ -156,7 +156,7 @@ class ShardRunner:
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
-        self._recalls = Recalls(self.admission, self.held)
+        self.recalls = Recalls(self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self._job_deadlines: Timers[Lease] = Timers()
@@ -286,10 +286,10 @@ class ShardRunner:
 
     def _on_recall(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
         """Ask the blob store for an earlier output. The report or a renewal stands for `Accept`."""
-        if code := self._recalls.refusal(scheduler, offer):
+        if code := self.recalls.refusal(scheduler, offer):
             decline = Decline(offer.job, offer.shard, offer.epoch, code)
             return [self._messenger.send(scheduler, decline, now)]
-        return [self._recalls.begin(self._hold(scheduler, offer, None, now))]
+        return [self.recalls.begin(self._hold(scheduler, offer, None, now))]
 
     def _has_queued(self, job: JobId) -> bool:
         """Return whether a shard of this job waits here for its inputs or for a slot."""
@@ -490,8 +490,8 @@ class ShardRunner:
     def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         shard = self._runs.get(event.run)
-        if event.run in self._recalls.pending:
-            shard = self._recalls.end(event.run)
+        if event.run in self.recalls.pending:
+            shard = self.recalls.end(event.run)
             if shard is not None and event.code != "ok":
                 return self._hand_back(shard.lease, event.code, now)
         if shard is None:
@@ -748,7 +748,7 @@ class ShardRunner:
         self.schedule.end(shard.lease)
         self._overdue.cancel(shard.lease)
         usage = self.supply.end(shard.run, now)
-        has_more = self._has_queued(shard.offer.job) or shard.offer.job in self._recalls.counts
+        has_more = self._has_queued(shard.offer.job) or shard.offer.job in self.recalls.counts
         return self._reports.finish(shard, event, usage, now, has_more=has_more)
 
     def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
