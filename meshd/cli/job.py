@@ -23,6 +23,7 @@ from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_ls import describe_status
 from meshd.cli.job_words import (
     REASSIGNMENTS,
+    describe_completion,
     describe_counts,
     describe_pass,
     describe_phase,
@@ -516,13 +517,7 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         print_error(job_failure(state), json=False)
         raise typer.Exit(JOB_FAILED)
     if not json:
-        reused = f", {state['reused']} reused" if state.get("reused") else ""
-        reassigned = f", {state['replaced']} reassigned" if state["replaced"] else ""
-        print_line(
-            f"{state['job']} {state['name']}: {format_count(state['shards'], 'shard')} in "
-            f"{format_duration(state['took_ms'] / 1e3)} on "
-            f"{format_count(state['holders'], 'node')}{reused}{reassigned}"
-        )
+        print_line(describe_completion(state))
         command = f"meshd job result {state['job'][:8]} -o FILE"
         print_status(f"results at {state['sink_name']}; on that node: {command}")
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshd.cli.output import format_bytes
+from meshd.cli.output import format_bytes, format_count, format_duration
 from meshd.client.connection import Client, job_path
 from protocols.errors import MeshError
 
@@ -125,3 +125,14 @@ def followed_log(client: Client, job: str, *, live: bool) -> Iterator[dict[str, 
         if error.code != "bad-request":  # A daemon of release 0.4.0 does not know the parameter.
             raise
         yield from client.lines(path)
+
+
+def describe_completion(job: dict[str, Any]) -> str:
+    """Say how many shards a completed job has had, how long it took, and on how many nodes."""
+    reused = f", {job['reused']} reused" if job.get("reused") else ""
+    reassigned = f", {job['replaced']} reassigned" if job["replaced"] else ""
+    return (
+        f"{job['job']} {job['name']}: {format_count(job['shards'], 'shard')} in "
+        f"{format_duration(job['took_ms'] / 1e3)} on "
+        f"{format_count(job['holders'], 'node')}{reused}{reassigned}"
+    )
