@@ -57,7 +57,7 @@ class FollowerStarts:
             return row
         earlier = row.following
         names = reversed(list(attempt_ids(row.spec.outputs_of.job)))
-        first = next(filter(None, map(self._find, names)), None)
+        first = next((job for each in names if (job := self._find(each)) is not None), None)
         if first is None and earlier and earlier.files:
             return replace(row, following=replace(earlier, wait_ns=0, early_ns=0))
         if first is None or parse_id(name).kind is not IdKind.USER:
