@@ -84,7 +84,7 @@ def check_pattern(
     missing = {job: [o for o in lacks if o.name not in remade] for job, lacks in missing.items()}
     needed = [file for file in gone if file.name not in remade]
     if not partial:
-        _refuse_lost(needed, missing)
+        _refuse_lost(needed, missing, jobs)
         if len(jobs) == 1:
             _refuse_removed(pattern, jobs[0], missing[jobs[0].job])
     warnings = []
@@ -101,6 +101,7 @@ def check_pattern(
             f"the job takes those that {some_names(sorted({*remade.values()}))} made again"
         )
     warnings += _job_warnings(pattern, jobs, missing, taken)
+    warnings += _unlisted_warnings(pattern, files, jobs)
     sources = {output.name: output.source for job in jobs for output in job.outputs}
     return [file._replace(source=sources.get(file.name, "")) for file in files], warnings
 
@@ -158,15 +159,24 @@ def _equivalents(job: OutputSet, output: PublishedOutput) -> Iterator[tuple[str 
 # --- refusals -------------------------------------------------------------------------------------
 
 
-def _refuse_lost(gone: list[MatchedFile], missing: dict[str, list[PublishedOutput]]) -> None:
+def _refuse_lost(
+    gone: list[MatchedFile], missing: dict[str, list[PublishedOutput]], jobs: Sequence[OutputSet]
+) -> None:
     unlisted = (each for lacks in missing.values() for each in lacks if each.state == "lost")
     if file := next((file for file in gone if file.copy), None):
-        message = f"the output {file.name} is only on {file.node_name}, which is gone"
+        name = file.name
+        message = f"the output {name} is only on {file.node_name}, which is gone"
     elif output := next(unlisted, None):
-        message = f"the output {output.name} was made on {output.maker}, which is gone"
+        name = output.name
+        message = f"the output {name} was made on {output.maker}, which is gone"
     else:
         return
-    advice = "start that node, or run the job that made it again"
+    # Without the job's record, no later output can be recognised as a replacement.
+    advice = "this node has no record of its job, so start that node or narrow the pattern"
+    for job in jobs:
+        if job.job in jobs_of([name]) and job.submitted_at_ns:
+            advice = "start that node, or run the job that made it again, or give up all its "
+            advice += f"outputs with `meshd job rm {job.job} --outputs`"
     raise MeshError("holder-gone", f"{message}; {advice}; {_PARTIAL}")
 
 
@@ -217,6 +227,29 @@ def _job_warnings(
         yield (
             f"{start} jobs whose inputs this node does not know, so some may come from repeated "
             f"runs: {some_names(unrecorded)}"
+        )
+
+
+def _unlisted_warnings(
+    pattern: str, files: Sequence[MatchedFile], jobs: Sequence[OutputSet]
+) -> Iterator[str]:
+    """Warn of files in a job's folder that its listings lack, or have with other content.
+
+    A shard's earlier run leaves such files on a node that has not discarded them, or cannot.
+    """
+    listed = {(output.name, output.cid) for job in jobs for output in job.outputs}
+    # A job with undelivered shards has a warning already, and may be publishing right now.
+    whole = {job.job: job for job in jobs if job.shards and not job.undelivered}
+    unlisted = []
+    for file in files if whole else ():
+        parts = None if (file.name, file.cid) in listed else parse_output_name(file.name)
+        if parts and parts.job in whole and parts.shard not in whole[parts.job].unread:
+            unlisted.append(f"{file.node_name}:{file.name}")
+    if unlisted:
+        yield (
+            f"{pattern!r} matches files that are not in their job's listing, and may come from "
+            f"another run of a shard: {some_names(unlisted, 3)}; remove them with `meshd file rm` "
+            "on their nodes, or use --outputs-of"
         )
 
 

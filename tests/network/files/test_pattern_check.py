@@ -8,6 +8,7 @@ from meshd.core.files import LISTING_HEAD, listing_of, parse_listing
 from meshd.network.files.outputs import OutputSet, PublishedOutput
 from meshd.network.files.pattern_check import NAMED_MAX, MatchedFile, check_pattern
 from protocols.cid import cid_of
+from protocols.errors import MeshError
 from protocols.files import OutputFile
 
 
@@ -83,3 +84,23 @@ def test_a_listing_is_parsed_into_the_files_that_it_was_made_of():
 )
 def test_a_malformed_listing_is_not_parsed(line):
     assert parse_listing(LISTING_HEAD + line.replace(b"CID", cid_of(b"").encode())) is None
+
+
+@pytest.mark.parametrize("name", ["p/j/shard-0000/left-over", "p/j/shard-0000.out"])
+def test_a_file_from_another_run_of_a_shard_is_not_taken_in_silence(name):
+    listed = [
+        MatchedFile("p/j/shard-0000.out", "c", 1, "n0", "n0", 2),
+        MatchedFile(name, "earlier", 1, "n1", "n1", 1),
+    ]
+    (warning,) = check_pattern("p", listed, [job("j", "present")])[1]
+    assert f"another run of a shard: n1:{name}" in warning
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_the_refusal_of_a_lost_output_offers_only_remedies_that_work(is_known):
+    lost = MatchedFile("p/j/shard-0000.out", "c", 1, "n0", "n0", 1, is_gone=True)
+    maker = job("j", "lost", submitted_at_ns=1) if is_known else OutputSet("j")
+    with pytest.raises(MeshError) as refusal:
+        check_pattern("p", [lost], [maker])
+    for remedy in ("run the job that made it again", "meshd job rm j --outputs"):
+        assert (remedy in refusal.value.message) == is_known
