@@ -145,8 +145,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "job-in-use": (
             "The job is a turn of a service, or a part of a standing job or of a larger job. Or "
-            "another job waits for its outputs.",
-            "Leave a part; whatever started it deletes it. Let a waiting job start, or cancel it.",
+            "another job waits for its outputs, or runs on those that are to be removed.",
+            "Leave a part; whatever started it deletes it. Wait for the other job, or cancel it.",
         ),
         "predecessor-failed": (
             "The job that this one follows with `outputs_of` has failed.",

@@ -44,10 +44,13 @@ _MISSING_MAX = 3
 """Maximum number of blobs or nodes that one error message lists."""
 
 
-def admit(context: DaemonContext, raw: JsonObject, *, may_follow: bool = False) -> JobSpec:
+def admit(
+    context: DaemonContext, raw: JsonObject, job: str | None = None, *, may_follow: bool = False
+) -> JobSpec:
     """Parse and validate a submitted job, and check that all its blobs are stored here.
 
     Args:
+        job: The id that the submission gives to an ordinary job, if any.
         may_follow: Whether the work is an ordinary job, which alone can have `outputs_of`.
 
     Raises:
@@ -56,10 +59,10 @@ def admit(context: DaemonContext, raw: JsonObject, *, may_follow: bool = False) 
         MeshError: "no-candidates" if the job must run over a region or in sunlight, but this daemon
             has no constellation.
     """
-    spec = read_spec(context, raw)
+    spec = read_spec(context, raw, job)
     if spec.outputs_of and not may_follow:
         raise InputError("bad-job", "only an ordinary job can have 'outputs_of'")
-    spec = with_predecessor(context, spec)
+    spec = with_predecessor(context, spec, job)
     if context.plan_source is None and (spec.placement.region is not None or spec.placement.sunlit):
         where = "over a region" if spec.placement.region is not None else "in sunlight"
         message = f"the job must run {where}, but no orbits are known"
@@ -85,7 +88,7 @@ def reclaim_blobs(context: DaemonContext, cids: Iterable[Cid]) -> None:
             context.driver.post(BlobStored(cid, size))
 
 
-def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
+def read_spec(context: DaemonContext, raw: JsonObject, job: str | None = None) -> JobSpec:
     """Parse and validate a submitted job and resolve its names, without requiring its blobs.
 
     Raises:
@@ -98,7 +101,7 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec) or _size_faults(context, spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
-    spec = resolve_reuse(context, spec)
+    spec = resolve_reuse(context, spec, job)
     return _resolve_placement(spec, context.node.trust.policy, context.clock.now())
 
 

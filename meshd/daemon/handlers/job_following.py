@@ -11,6 +11,7 @@ from meshd.daemon.access.decision import current_principal, is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_ownership import operator_refusal
+from meshd.daemon.handlers.job_references import check_whole_id, removed_reference
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs import following
 from meshd.scheduler.jobs.attempts import RETRYABLE, first_id
@@ -48,8 +49,11 @@ _FAILURES = {
 """The message for each code with which a job can fail before it has its inputs."""
 
 
-def with_predecessor(context: DaemonContext, spec: JobSpec) -> JobSpec:
+def with_predecessor(context: DaemonContext, spec: JobSpec, job: str | None = None) -> JobSpec:
     """Return a job with the identity of the job that it follows, if it follows one.
+
+    Args:
+        job: The id that the submission gives to the following job, if any.
 
     Raises:
         NotFound: "unknown-job" if this node does not know that job.
@@ -62,6 +66,8 @@ def with_predecessor(context: DaemonContext, spec: JobSpec) -> JobSpec:
         raise MeshError(
             "capability-refused", "a libp2p client cannot use 'outputs_of'; use the control API"
         )
+    if removed := removed_reference(context, job, spec.outputs_of.job):
+        return replace(spec, outputs_of=replace(spec.outputs_of, job=removed))
     view = find_job(context, spec.outputs_of.job)
     name = given_id(view)
     if not is_visible(view.row.user):
@@ -70,6 +76,7 @@ def with_predecessor(context: DaemonContext, spec: JobSpec) -> JobSpec:
         )
     if error := operator_refusal(context, view, "follow"):
         raise error
+    check_whole_id(spec.outputs_of.job, view)
     if is_void(view):
         raise NotFound("unknown-job", f"{name} was never accepted; submit it again")
     if not view.row.spec.publish:
@@ -102,6 +109,28 @@ def awaited_refusal(context: DaemonContext, job: JobId) -> MeshError | None:
     follower = given_id(view) if is_visible(view.row.user) else "another user's job"
     message = f"{follower} waits for the outputs of {visible_id(context, job)}"
     return MeshError("job-in-use", f"{message}; wait until it has started, or cancel it")
+
+
+def readers_refusal(context: DaemonContext, view: JobView) -> MeshError | None:
+    """Return the error for the removal of outputs that a running job takes as inputs, or None."""
+    scheduler = context.node.scheduler
+    job = first_id(view)
+    names = sorted({*scheduler.coordinator.store.running, *scheduler.replicator.live})
+    for other in filter(None, map(scheduler.find, names)):
+        if other.row.status is JobStatus.RUNNING and _takes_outputs_of(other, job):
+            reader = given_id(other) if is_visible(other.row.user) else "another user's job"
+            message = f"{reader} is running on the outputs of {given_id(view)}"
+            return MeshError("job-in-use", f"{message}; wait until it has ended, or cancel it")
+    return None
+
+
+def _takes_outputs_of(view: JobView, job: JobId) -> bool:
+    """Return whether a job follows `job`, or has a pattern that has matched outputs of it."""
+    spec = view.row.spec
+    if spec.outputs_of and spec.outputs_of.job == job:
+        return True
+    inputs = zip(spec.shards, view.row.input_names or (), strict=False)
+    return any(shard.held_by and f"/{job}/shard-" in label for shard, label in inputs)
 
 
 def diagnose_following(context: DaemonContext, view: JobView) -> str:

@@ -9,9 +9,10 @@ from meshd.daemon.access.decision import is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_following import awaited_refusal
+from meshd.daemon.handlers.job_following import awaited_refusal, readers_refusal
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
+from meshd.daemon.handlers.job_references import check_whole_id
 from meshd.daemon.handlers.job_retry import inspect_job
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id
@@ -43,7 +44,9 @@ class JobRemovalApi:
                 belongs to a service or a standing job, or "not-leading" if another node must
                 remove it. The code is "other-operator" if the job is not this operator's.
         """
-        identity = find_results(self._context, job)[0]
+        identity, view = find_results(self._context, job)
+        if request.outputs and view:
+            check_whole_id(job, view)
         if error := self._refusal(identity, force=request.force):
             raise error
         if request.outputs:
@@ -63,6 +66,8 @@ class JobRemovalApi:
         if folder := output_folder(view.job, view.row):
             await inspect_job(context, view)
         if error := self._refusal(job, force=force):  # It may have been retried meanwhile.
+            raise error
+        if error := readers_refusal(context, view):
             raise error
         holders = removals.output_holders(job)
         strangers = {n for n in holders if self._scheduler.ownership.is_stranger(n, context.me)}

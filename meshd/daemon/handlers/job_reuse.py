@@ -15,6 +15,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import with_predecessor
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_outputs import job_outputs
+from meshd.daemon.handlers.job_references import removed_reference
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.coordinator.reuse import can_recall
 from meshd.scheduler.jobs.coordinator.reuse_forecast import reasons_to_run
@@ -29,8 +30,11 @@ from protocols.jobspec import JobSpec
 from protocols.types import Cid, Instant, NodeId
 
 
-def resolve_reuse(context: DaemonContext, spec: JobSpec) -> JobSpec:
+def resolve_reuse(context: DaemonContext, spec: JobSpec, job: str | None = None) -> JobSpec:
     """Return a job whose `reuse`, if it has one, is the identity of the earlier job.
+
+    Args:
+        job: The id that the submission gives to the new job, if any.
 
     Raises:
         NotFound: "unknown-job" if the caller can see no such job.
@@ -40,6 +44,8 @@ def resolve_reuse(context: DaemonContext, spec: JobSpec) -> JobSpec:
         return spec
     if current_principal.get().client:
         raise InputError("not-reusable", "a libp2p client cannot use 'reuse'; use the control API")
+    if removed := removed_reference(context, job, spec.reuse):
+        return replace(spec, reuse=removed)
     advice = "`meshd job ls` lists the jobs, and without 'reuse' every shard runs"
     unknown = NotFound("unknown-job", f"there is no job {spec.reuse!r} here to reuse; {advice}")
     try:

@@ -18,7 +18,9 @@ class JobWork:
         self._context = context
 
     def submitted(self, request: SubmitJobRequest) -> RequestedWork:
-        return RequestedWork.from_spec(request.id or "", read_spec(self._context, request.spec))
+        return RequestedWork.from_spec(
+            request.id or "", read_spec(self._context, request.spec, request.id)
+        )
 
     def retried(self, job: str) -> RequestedWork:
         """Describe a retry. With stages or damaged results, any shard may have to run again."""

@@ -186,7 +186,7 @@ class JobsApi(JobResults):
         Raises:
             MeshError: As `submit` does for an invalid job or one that no node can run.
         """
-        spec = read_spec(self._context, request.spec)
+        spec = read_spec(self._context, request.spec, request.id)
         if self._is_free(request.id):
             with_predecessor(self._context, spec)
             check_candidates(self._context, spec)
@@ -209,7 +209,7 @@ class JobsApi(JobResults):
         waits = await check_start(self._context, request.spec) if self._is_free(request.id) else []
         for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
-        spec = admit(self._context, request.spec, may_follow=True)
+        spec = admit(self._context, request.spec, request.id, may_follow=True)
         if len(request.input_names) not in (0, len(spec.shards)):
             raise InputError("bad-job", "input_names must have one name for each shard, or none")
         known = request.id and await earlier_submission(

@@ -47,3 +47,54 @@ async def test_a_job_cannot_be_removed_while_another_awaits_it(fast_group, monke
     assert code_of(await shared.ask(token, "POST", "/jobs/first/remove", {})) == "job-in-use"
     await jobs.cancel("next")
     assert code_of(await shared.ask(token, "POST", "/jobs/first/remove", {})) == "ok"
+
+
+async def after_first(group) -> tuple[SharedDaemon, str]:
+    """Return a daemon on which the job "first" has published a file, and its user's token."""
+    shared = await SharedDaemon(group).start()
+    token = shared.token("work")
+    assert await shared.outcome(token, "jobs", "first", **ECHO, publish="p") == "ok"
+    await until(lambda: shared.daemon.api.jobs.get("first").status == "completed")
+    return shared, token
+
+
+async def remove_outputs(shared: SharedDaemon, token: str, job: str) -> str:
+    return code_of(await shared.ask(token, "POST", f"/jobs/{job}/remove", {"outputs": True}))
+
+
+async def test_outputs_cannot_be_removed_under_a_running_job(fast_group) -> None:
+    shared, token = await after_first(fast_group)
+    jobs = shared.daemon.api.jobs
+    assert await shared.outcome(token, "jobs", "next", **AFTER) == "ok"
+    await until(lambda: jobs.get("next").shard_list[0].phase != "waiting")
+    assert await remove_outputs(shared, token, "first") == "job-in-use"
+    await jobs.cancel("next")
+
+    (file,) = (await shared.ask(token, "GET", "/jobs/first/files")).json()["job"]["outputs"]
+    held = {"input": file["cid"], "held_by": file["maker"], "input_bytes": file["bytes"]}
+    body = await shared.body("jobs", "reader", shards=[{"command": ["sleep", "60"], **held}])
+    body["input_names"] = [f"a:{file['name']}"]
+    assert code_of(await shared.ask(token, "POST", "/jobs", body)) == "ok"
+    assert await remove_outputs(shared, token, "first") == "job-in-use"
+    await jobs.cancel("reader")
+    assert await remove_outputs(shared, token, "first") == "ok"
+
+
+async def test_a_prefix_of_a_chosen_id_neither_takes_nor_removes_outputs(fast_group) -> None:
+    shared, token = await after_first(fast_group)
+    assert await shared.outcome(token, "jobs", "next", outputs_of={"job": "fir"}) == "unknown-job"
+    assert await remove_outputs(shared, token, "fir") == "unknown-job"
+    assert await remove_outputs(shared, token, shared.daemon.api.jobs.get("first").identity) == "ok"
+
+
+async def test_a_submission_stays_idempotent_without_the_job_that_it_names(fast_group) -> None:
+    shared, token = await after_first(fast_group)
+    keys = ECHO | AFTER | {"reuse": "first"}
+    assert await shared.outcome(token, "jobs", "next", **keys) == "ok"
+    await until(lambda: shared.daemon.api.jobs.get("next").status == "completed")
+    assert await remove_outputs(shared, token, "first") == "ok"
+    assert await shared.outcome(token, "jobs", "next", **keys) == "ok"
+    assert await shared.outcome(token, "jobs", "other", **keys) == "unknown-job"
+    assert await shared.outcome(shared.token("work"), "jobs", "next", **keys) == "unknown-job"
+    assert await shared.outcome(token, "jobs", "first", publish="p") == "ok"
+    assert await shared.outcome(token, "jobs", "next", **keys) == "job-exists"
