@@ -95,11 +95,7 @@ def check_pattern(
             raise MeshError("holder-gone", message)
         warnings.append(f"{message}; the job leaves them out")
     if remade:
-        names = some_names(sorted({file.node_name for file in gone if file.name in remade}))
-        warnings.append(
-            f"outputs of {some_names(jobs_of(remade))} were lost with {names or 'their node'}; "
-            f"the job takes those that {some_names(sorted({*remade.values()}))} made again"
-        )
+        warnings.append(_describe_remade(remade, gone))
     warnings += _job_warnings(pattern, jobs, missing, taken)
     warnings += _unlisted_warnings(pattern, files, jobs)
     sources = {output.name: output.source for job in jobs for output in job.outputs}
@@ -193,6 +189,14 @@ def _refuse_removed(pattern: str, job: OutputSet, missing: list[PublishedOutput]
 
 
 # --- warnings -------------------------------------------------------------------------------------
+
+
+def _describe_remade(remade: dict[str, str], gone: list[MatchedFile]) -> str:
+    names = some_names(sorted({file.node_name for file in gone if file.name in remade}))
+    return (
+        f"outputs of {some_names(jobs_of(remade))} were lost with {names or 'their node'}; "
+        f"the job takes those that {some_names(sorted({*remade.values()}))} made again"
+    )
 
 
 def _job_warnings(
