@@ -98,7 +98,12 @@ def _origins(context: DaemonContext, views: Iterable[JobView]) -> dict[JobId, No
 
 
 def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> JobId:
-    """Return the caller's one job id that starts with `prefix`. Attempts count as their job."""
+    """Return the caller's one job id that starts with `prefix`. Attempts count as their job.
+
+    The id of a removed job is no prefix, or a second `job rm run-1` would delete `run-10`.
+    """
+    if context.node.scheduler.removals.log.find(JobId(prefix)):
+        raise _unknown(context, prefix)
 
     def id_of(job: JobId) -> JobId:
         view = context.node.scheduler.find(job)

@@ -98,3 +98,13 @@ async def test_a_submission_stays_idempotent_without_the_job_that_it_names(fast_
     assert await shared.outcome(shared.token("work"), "jobs", "next", **keys) == "unknown-job"
     assert await shared.outcome(token, "jobs", "first", publish="p") == "ok"
     assert await shared.outcome(token, "jobs", "next", **keys) == "job-exists"
+
+
+async def test_a_repeated_removal_spares_a_job_with_a_longer_id(fast_group) -> None:
+    shared, token = await after_first(fast_group)
+    jobs = shared.daemon.api.jobs
+    assert await shared.outcome(token, "jobs", "first-2", **ECHO) == "ok"
+    await until(lambda: jobs.get("first-2").status == "completed")
+    for code in ("ok", "unknown-job"):
+        assert code_of(await shared.ask(token, "POST", "/jobs/first/remove", {})) == code
+    assert jobs.get("first-").status == "completed"
