@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from meshd.core import (
     BlobWanted,
     Effect,
+    FlushBlobs,
     OwnerKind,
     Publish,
     RunShard,
@@ -70,7 +71,7 @@ def test_a_shard_is_accepted_fetched_run_and_reported() -> None:
     finished = runner.on_finished(run_finished("j/0/1"), T0)
     assert messages(finished) == [(LEADER, Finished(J, 0, 1, "ok", "", OUT, 3, SECOND))]
     released = runner.on_release(LEADER, Release(J, 0, 1, "delivered"), T0)
-    assert released == [] and not runner.holds.owners
+    assert released == [FlushBlobs()] and not runner.holds.owners
     assert runner.view() == ()
 
 

@@ -772,8 +772,8 @@ class ShardRunner:
         else:
             self.schedule.end(lease)
         effects: list[Effect] = [RunReleased(shard.run)] if shard.publishes else []
-        if shard.offer.sink is None and shard.finished:  # A later job may reuse its output.
-            effects.append(FlushBlobs())
+        if shard.offer.sink is None and shard.finished and shard.finished.output:
+            effects.append(FlushBlobs())  # A later job may reuse the output.
         if is_running:
             del self._runs[shard.run]
             self.supply.end(shard.run, now)
