@@ -34,7 +34,7 @@ RECOVERY_S = 120
 """Time within which all work must be done after the last fault."""
 
 LOSS_RECOVERY_S = 900
-"""That time if a node loses its files, since its shards and copies first wait for its return."""
+"""Time for recovery if a node loses its files, since shards and copies first wait for it."""
 
 BRIEF_FAULTS: dict[str, type[Kill | Outage | Pause]] = {
     "crash": Kill,

@@ -38,11 +38,12 @@ ALWAYS_USED = {
     "post": "size_bytes stream lifetime",
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
-    " workflow published user cores memory_mb speculate publish publish_copies",
+    " workflow published user cores memory_mb speculate publish publish_copies partial"
+    " outputs_of takes reuse changed_inputs changed_stages",
     "hardware": "nodes",
     "cancel": "job",
-    "retry": "job",
-    "remove": "job",
+    "retry": "job lost",
+    "remove": "job outputs",
     "serve": "name turns every estimate_s program_bytes",
     "publish": "name size_bytes urgent",
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"

@@ -108,7 +108,7 @@ async def test_requests_reach_their_handlers(tmp_path: Path) -> None:
         pinged = await client.post("/v1/ping", json={"node": "bob", "count": 2})
         assert pinged.json() == {"node": "bob", "count": 2, "interval_s": 1.0}
         submitted = await client.post("/v1/jobs", json={"spec": {"a": 1}, "id": "x"})
-        defaults = {"blobs": [], "input_names": [], "strict_s": None}
+        defaults = {"blobs": [], "input_names": [], "strict_s": None, "warnings": []}
         assert submitted.json() == {"spec": {"a": 1}, "id": "x", **defaults}
         assert submitted.status_code == 202
         assert await get("letters/x", wait_s="2") == {"letter": "x", "wait_s": 2.0}
