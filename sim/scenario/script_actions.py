@@ -7,6 +7,7 @@ protocol features that every node advertises.
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,9 @@ from protocols.errors import MeshError
 from sim.scenario.actions import ACTIONS, Action, Publish, PublishSky
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
+
+CALLER = "<caller>"
+"""The name that stands for the code that drives a `Simulation`, which has no file to analyse."""
 
 _METHODS: dict[str, type[Action]] = {"publish": Publish, "publish_sky": PublishSky}
 """The methods of a script's mesh whose actions must be known before the run."""
@@ -28,6 +32,11 @@ class ScriptActions(NamedTuple):
     """Whether every call of `do` has a literal word, so that the script can do no other action."""
 
 
+def caller_script(words: Iterable[str]) -> str:
+    """Return the `script` of a scenario whose caller has declared the actions with these words."""
+    return " ".join((CALLER, *sorted(set(words))))
+
+
 def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     """Return the actions of a scenario's script and of the modules beside it.
 
@@ -36,6 +45,9 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     """
     if not scenario.script:
         return ScriptActions()
+    first, *declared = scenario.script.split(" ")
+    if first == CALLER:
+        return ScriptActions(frozenset(ACTIONS[word] for word in ACTIONS.keys() & declared))
     path = folder / scenario.script
     files = (path, *(path.parent / name for name in own_modules(path)))
     nodes = [node for file in files for node in _nodes_of(file)]
