@@ -123,6 +123,8 @@ class Arrival(msgspec.Struct, frozen=True):
     """The version of the standing job's program that made the result, from 1; 0 for all else."""
     content: str = ""
     """The content id of the output in a standing job's result; empty for all else."""
+    transfer: str = ""
+    """The id of the transfer that is complete with this arrival; empty for all else."""
 
 
 class StreamOutcome(msgspec.Struct):
