@@ -12,7 +12,6 @@ This module needs pandas, which is installed with the optional extra `research`.
 from __future__ import annotations
 
 import io
-import sys
 import warnings
 from collections.abc import Iterator, Sequence
 from functools import cached_property
@@ -24,8 +23,9 @@ from meshd.base.names import not_found
 from protocols.errors import InputError, NotFound
 from sim.outcomes.durations import Durations, Timing
 from sim.outcomes.metrics import TIMES
+from sim.outcomes.run_tables import RUN_TABLES, Frame, import_pandas
 from sim.report.confidence import ConfidenceInterval, SeedValues, median_interval
-from sim.report.csv_tables import RUN_TABLES, as_csv
+from sim.report.csv_tables import as_csv
 from sim.report.paper_figures import (
     COLUMN_IN,
     PAGE_IN,
@@ -51,9 +51,6 @@ from sim.sweep.folder import PLAN
 from sim.sweep.summary import SavedSweep, read_sweep, require_runs
 
 __all__ = ["COLUMN_IN", "PAGE_IN", "PaperFigure", "Results", "load"]
-
-Frame: TypeAlias = Any
-"""A pandas DataFrame, typed as `Any` because pandas is optional."""
 
 Labels: TypeAlias = dict[str, Any]
 """The values of the columns that identify one run or study."""
@@ -84,7 +81,7 @@ def load(*folders: str | Path) -> Results:
         InputError: "no-run" if no folder is given or a folder has no results; "bad-run" if a run is
             damaged; "pandas-missing" if pandas is not installed.
     """
-    _pandas()
+    import_pandas()
     found = [each for folder in folders for each in _found_in(Path(folder).expanduser())]
     crashed = {each["run"]: each for each in found if isinstance(each, dict)}
     paths = dict.fromkeys(each for each in found if isinstance(each, Path))
@@ -132,18 +129,6 @@ def _run_labels(
 ) -> Labels:
     own: Labels = {"run": str(path), "scenario": scenario, "driver": driver, "seed": seed}
     return own | {key: _number_or_text(value) for key, value in changes}
-
-
-def _pandas() -> Any:
-    try:
-        import pandas
-    except ImportError:
-        message = (
-            "loading results needs pandas, from the extra [research]: "
-            f"{sys.executable} -m pip install pandas"
-        )
-        raise InputError("pandas-missing", message) from None
-    return pandas
 
 
 class Results:
@@ -202,7 +187,7 @@ class Results:
             rows.append(row)
         for labels in self._crashed:
             rows.append({**labels, "met": False, "lower_bounds": (), "run_crashed": True})
-        return _pandas().DataFrame(rows)
+        return import_pandas().DataFrame(rows)
 
     def table(self, name: str) -> Frame:
         """Return one table, concatenated over all folders that have it.
@@ -223,7 +208,7 @@ class Results:
             found = {path: self._part(path, name) for path in self.folders}
             parts = [p.assign(**self._labels[path]) for path, p in found.items() if p is not None]
             filled = [part for part in parts if len(part)] or parts[:1]
-            self._frames[name] = _pandas().concat(filled, ignore_index=True)
+            self._frames[name] = import_pandas().concat(filled, ignore_index=True)
         return self._frames[name]
 
     def cdf(self, column: str, *, by: str | None = None, after_s: float = 0.0) -> PaperFigure:
@@ -374,7 +359,7 @@ class Results:
     @cached_property
     def _settings(self) -> list[str]:
         """The label columns, other than the seed, whose values differ between the runs."""
-        labels = _pandas().DataFrame([*self._labels.values(), *self._crashed])
+        labels = import_pandas().DataFrame([*self._labels.values(), *self._crashed])
         if not all(self._records.values()):
             return ["run"] if len(labels) > 1 else []
         keys = labels.columns.drop(["run", "seed"])
@@ -427,7 +412,7 @@ def _read(file: Path | io.BytesIO) -> Frame:
     """Read a CSV table, removing the apostrophes that were added to prevent formula injection."""
     options = {"dtype": dict.fromkeys(_TEXTS, str), "keep_default_na": False, "na_values": [""]}
     try:
-        frame = _pandas().read_csv(file, low_memory=False, **options)
+        frame = import_pandas().read_csv(file, low_memory=False, **options)
     except (OSError, ValueError) as error:
         raise InputError("bad-run", f"{file} is damaged: {error}; run it again") from None
     for name in frame.select_dtypes(exclude=["number", "bool"]):

@@ -20,9 +20,8 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.bounds import LETTER_BYTES_MAX
-from protocols.errors import InputError
 from protocols.types import SECOND, Instant, JobId, PacketId
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.mesh_observer import MeshObserver
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
@@ -66,7 +65,7 @@ TimeSpan: TypeAlias = float | str
 """A duration, either as a number of seconds or as text such as `90s`."""
 
 
-class ExperimentMesh:
+class ExperimentMesh(MeshObserver):
     """The simulated mesh, as it is passed to a script's `async def experiment(mesh)`.
 
     Time advances only in `run_for`, `run_until` and `next_arrival`; all else acts at once.
@@ -78,8 +77,7 @@ class ExperimentMesh:
     """
 
     def __init__(self, runner: ScenarioRunner) -> None:
-        self._runner = runner
-        self._mesh = runner.mesh
+        super().__init__(runner)
         self._is_unstarted = True
         """Whether an action at 0 s must first start the nodes, as an advance of time does."""
         self._arrivals_rng = random_stream(runner.mesh.seed, "arrivals", "script")
@@ -586,14 +584,6 @@ class ExperimentMesh:
             InputError: "unsupported-action" under any driver but `heap`.
         """
         return self._modelled("work").world.trace.count
-
-    def _modelled(self, call: str) -> NodeMesh:
-        """Return the mesh of the `heap` driver, for a call that reads the state of its nodes."""
-        if not isinstance(self._mesh, NodeMesh):
-            reason = "it needs the state of modelled nodes; use the heap driver"
-            message = f"the {self._mesh.driver} driver cannot answer `{call}`: {reason}"
-            raise InputError("unsupported-action", message)
-        return self._mesh
 
     def _host(self, name: str, call: str) -> Host:
         world = self._modelled(call).world

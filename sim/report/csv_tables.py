@@ -4,61 +4,21 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple, TextIO
+from typing import Any, TextIO
 
 from meshd.base.escaping import for_sheet
-from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
-from sim.outcomes.durations import job_timing, letter_timing, packet_timing, request_timing
+from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.outcome import FlowPath, Outcome
-
-SAMPLES = ("at_ns", "after_s", "metric", "subject", "value")
-"""Column names of `samples.csv`, which has one row per sampled value."""
-
-PACKETS = (
-    *("packet", "source", "destination", "port", "size_bytes", "sent_at_ns", "sent_after_s"),
-    *("predicted_at_ns", "arrived_at_ns", "latency_ms", "excess_us", "lost"),
-    *("sending_us", "queued_us", "waited_us"),
-    *("path", "predicted_path", "ending"),
-)
-"""Column names of `packets.csv`, which has one row per packet."""
-
-JOBS = ("job", "name", "node", "at_ns", "after_s", "what", "shard", "holder", "code")
-"""Column names of `jobs.csv`, which has one row per event of a job or shard."""
-
-JOB_TIMES = (
-    *("job", "name", "node", "submitted_at_ns", "submitted_after_s", "job_s", "ending"),
-    *("status", "code", "shards", "shards_delivered", "shards_replaced"),
-)
-"""Column names of `job_times.csv`, which has one row per job."""
-
-LETTERS = (
-    *("letter", "source", "destination", "stream", "posted_at_ns", "posted_after_s"),
-    *("letter_ms", "ending", "state"),
-)
-"""Column names of `letters.csv`, which has one row per letter."""
-
-REQUESTS = ("model", "source", "sent_at_ns", "sent_after_s", "request_ms", "ending", "node", "code")
-"""Column names of `requests.csv`, which has one row per request to a served model."""
+from sim.outcomes.run_tables import RUN_TABLES
 
 PROGRAMS = ("name", "site", "command", "started_after_s", "ended_after_s", "exit_code", "stopped")
 """Column names of `programs.csv`, which has one row per program of the emulator."""
 
 PATHS = ("source", "destination", "begin_after_s", "finish_after_s", "delay_ms", "path")
 """Column names of `paths.csv`, which has one row per period in which a flow kept its path."""
-
-
-Rows = Iterable[tuple[Any, ...]]
-"""The rows of a table."""
-
-
-class RunTable(NamedTuple):
-    """A table that every run has: its column names, and the function that yields its rows."""
-
-    header: tuple[str, ...]
-    rows: Callable[[Outcome], Rows]
 
 
 def write_tables(folder: Path, outcome: Outcome) -> None:
@@ -119,73 +79,3 @@ def _write(file: TextIO, header: tuple[str, ...], rows: Iterable[tuple[Any, ...]
     writer = csv.writer(file)
     for row in chain([header], rows):
         writer.writerow(for_sheet(cell) if isinstance(cell, str) else cell for cell in row)
-
-
-def _samples(outcome: Outcome) -> Rows:
-    for each in outcome.samples:
-        yield (*_instant(each.at, outcome), each.metric, each.subject, each.value)
-
-
-def _packets(outcome: Outcome) -> Rows:
-    for p in outcome.packets:
-        timing = packet_timing(p, outcome.finish)
-        yield (
-            *(p.packet, p.source, p.destination, p.port, p.size_bytes),
-            *(*_instant(p.sent_at, outcome), p.predicted_at, p.arrived_at),
-            *(_in(p.latency_ns, MILLISECOND), _in(p.excess_ns, MICROSECOND), p.lost),
-            *(_in(ns, MICROSECOND) for ns in (p.sending_ns, p.queued_ns, p.waited_ns)),
-            *(" > ".join(p.path), " > ".join(p.predicted_path), timing and timing.ending),
-        )
-
-
-def _job_events(outcome: Outcome) -> Rows:
-    for job in outcome.jobs:
-        for step in job.steps:
-            event = (*_instant(step.at, outcome), step.what, step.shard, step.node, step.code)
-            yield (job.job, job.name, job.node, *event)
-
-
-def _job_times(outcome: Outcome) -> Rows:
-    for job in outcome.jobs:
-        ending, time_ns = job_timing(job, outcome.finish)
-        yield (
-            *(job.job, job.name, job.node, *_instant(job.submitted_at, outcome)),
-            *(time_ns / SECOND, ending, job.status, job.code),
-            *(job.size, job.delivered, job.replaced),
-        )
-
-
-def _letters(outcome: Outcome) -> Rows:
-    for each in outcome.letters:
-        ending, time_ns = letter_timing(each, outcome.finish)
-        yield (
-            *(each.letter, each.source, each.destination, each.stream),
-            *(*_instant(each.posted_at, outcome), time_ns / MILLISECOND, ending, each.state),
-        )
-
-
-def _requests(outcome: Outcome) -> Rows:
-    for each in outcome.requests:
-        ending, time_ns = request_timing(each, outcome.finish)
-        sent = (each.model, each.source, *_instant(each.sent_at, outcome))
-        yield (*sent, time_ns / MILLISECOND, ending, each.node, each.code)
-
-
-def _instant(at: Instant, outcome: Outcome) -> tuple[Instant, float]:
-    """Return an instant, and the seconds from the start of the run to it."""
-    return at, (at - outcome.start) / SECOND
-
-
-def _in(value: Duration | None, unit_ns: int) -> float | None:
-    return None if value is None else value / unit_ns
-
-
-RUN_TABLES = {
-    "packets": RunTable(PACKETS, _packets),
-    "letters": RunTable(LETTERS, _letters),
-    "requests": RunTable(REQUESTS, _requests),
-    "job_times": RunTable(JOB_TIMES, _job_times),
-    "jobs": RunTable(JOBS, _job_events),
-    "samples": RunTable(SAMPLES, _samples),
-}
-"""The tables of every run, by the name of their file without `.csv`."""
