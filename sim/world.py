@@ -79,7 +79,7 @@ from protocols.types import (
     NodeId,
     PacketId,
 )
-from sim.engine.blob_flows import BlobFlows, FlowNode
+from sim.engine.blob_flows import BlobFlows
 from sim.engine.event_queue import EventQueue
 from sim.engine.host import Host, SkewedClock, prelaunch_records
 from sim.engine.identity import (
@@ -229,10 +229,9 @@ class World(Simulator):
     def _new_node(self, host: Host) -> Node:
         rng = random_stream(self.seed, host.name, "node", host.incarnation)
         keys = host.sign, self._verifier, host.authenticate
-        if self.flows is None:
-            return self.node_type(host.config, rng, *keys, cipher=host.cipher)
-        node = FlowNode(host.config, rng, *keys, cipher=host.cipher)
-        self.flows.attach(host, node)
+        node = self.node_type(host.config, rng, *keys, cipher=host.cipher)
+        if self.flows:
+            self.flows.attach(host, node)
         return node
 
     def _observe_queues(self, host: Host, node: Node) -> None:

@@ -214,8 +214,6 @@ class Node:
         set_aside: The original keys of the stored rows that were quarantined as unreadable.
     """
 
-    blobs_type = Blobs
-    """The class of the state machine that fetches and serves blobs."""
     is_drained = False
     """Whether the node has announced a drain that has not ended yet."""
     _addresses: tuple[str, ...] = ()
@@ -245,7 +243,7 @@ class Node:
         encryption = self._new_encryption(authenticator, cipher)
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
         self.gossip = self._new_gossip(rng, signer, verifier)
-        self.blobs = self.blobs_type(me, self.router)
+        self.blobs = Blobs(me, self.router)
         self.files = PublishedFiles(
             me, self.router, self.blobs, config.store_bytes, config.file_retention
         )

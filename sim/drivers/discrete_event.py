@@ -27,6 +27,7 @@ from sim.drivers.mesh import Mesh
 from sim.drivers.mesh_operator import MeshOperator
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
 from sim.drivers.sky_operator import SkyOperator
+from sim.engine.blob_flows import BlobFlows
 from sim.engine.planned_links import is_predictable
 from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
@@ -178,6 +179,17 @@ class NodeMesh:
         if self._clients:
             self._clients.before_action(action)
         return perform(action) or ""
+
+    def use_flows(self) -> BlobFlows:
+        """Change from mode `full` to `flows` for the rest of the run, and return the flows."""
+        world = self.world
+        if world.flows is None:
+            self.mode = "flows"
+            world.flows = BlobFlows(world, world.medium)
+            for host in world.hosts_by_index:
+                if host.node:
+                    world.flows.attach(host, host.node)
+        return world.flows
 
     async def sample(self) -> None:
         self.sample_now()

@@ -6,6 +6,7 @@ import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from functools import partial
 from numbers import Real
 from pathlib import PurePath
 from typing import Any, TypeAlias, TypeVar, get_args
@@ -14,15 +15,14 @@ import msgspec
 import numpy as np
 
 from meshd.base.names import did_you_mean
-from meshd.network.letters.quotas import LANE_BYTES_MAX
 from meshd.node.health.dossiers import KnownProblem
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
-from protocols.bounds import LETTER_BYTES_MAX
-from protocols.types import SECOND, Instant, JobId, PacketId
+from protocols.types import SECOND, Instant, JobId
 from sim.drivers.mesh_observer import MeshObserver
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
+from sim.drivers.script_transfers import ScriptTransfers
 from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
 from sim.outcomes.contacts import contacts_until
@@ -81,8 +81,7 @@ class ExperimentMesh(MeshObserver):
         self._is_unstarted = True
         """Whether an action at 0 s must first start the nodes, as an advance of time does."""
         self._arrivals_rng = random_stream(runner.mesh.seed, "arrivals", "script")
-        self._transfers: dict[str, list[str]] = {}
-        """The ids of the letters that carry each transfer."""
+        self._transfers = ScriptTransfers(runner)
         self.seed = runner.mesh.seed
         """The random seed of this run."""
         self.parameters = dict(runner.scenario.parameters or {})
@@ -146,7 +145,9 @@ class ExperimentMesh(MeshObserver):
         self._runner.bounds.check_forward(now, now + _ns(length))
         await self._runner.run_until(now + _ns(length))
 
-    async def next_arrival(self, within: TimeSpan | None = None) -> Arrival | None:
+    async def next_arrival(
+        self, within: TimeSpan | None = None, *, of: str | None = None
+    ) -> Arrival | None:
         """Advance until a packet, a letter or a result arrives, and return that arrival.
 
         Each arrival is returned once, in order. One that happened while the script advanced time in
@@ -155,18 +156,18 @@ class ExperimentMesh(MeshObserver):
 
         Args:
             within: The longest time to wait. By default, wait until the end of the scenario.
+            of: The id of the transfer, letter, packet or job to wait for. Other arrivals are kept
+                for later calls. A transfer arrives with its last byte.
 
         Returns:
             The arrival, or None if the time has passed without one.
 
         Raises:
-            ScenarioError: If `within` is text that is not a duration.
+            ScenarioError: If `within` is text that is not a duration, or nothing has the id `of`.
             Violation: If an invariant is violated meanwhile.
         """
         until = self._runner.scenario.end if within is None else self.now + _ns(within)
-        await self._runner.run_until(max(until, self.now), stops_at_arrival=True)
-        arrivals = self._mesh.recorder.arrivals
-        return arrivals.popleft() if arrivals else None
+        return await self._transfers.next_arrival(until, of)
 
     async def do(self, action: str | Mapping[str, Any] | Action, **keys: Any) -> str:
         """Perform any action of the timeline, such as `do("cut", between=["a", "b"])`.
@@ -389,29 +390,26 @@ class ExperimentMesh(MeshObserver):
     async def transfer(
         self, source: str, destination: str, size_bytes: int, *, lifetime: TimeSpan = "1h"
     ) -> str:
-        """Send up to 64 MiB reliably as a series of letters, without waiting for them to arrive.
+        """Send data reliably, without waiting for it to arrive.
+
+        Up to 64 MiB travel as letters. More, up to a petabyte, moves as a flow, which needs the
+        `heap` driver and mode `flows` or `auto`.
 
         Args:
             source: Name of the sending node.
             destination: Name of the receiving node.
             size_bytes: Size of the data.
-            lifetime: Time after which the letters that have not arrived expire.
+            lifetime: Time after which the transfer expires.
 
         Returns:
-            The transfer's id, to be passed to `letter`.
+            The transfer's id, to be passed to `letter`, or to `next_arrival` as `of`.
 
         Raises:
             ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        size = _plain(size_bytes)
-        if type(size) is not int or not 1 <= size <= LANE_BYTES_MAX:
-            expected = f"size_bytes must be a whole number from 1 to {LANE_BYTES_MAX:,}"
-            raise ScenarioError(f"cannot transfer: {expected}, but is {reprlib.repr(size)}")
-        sizes = (min(LETTER_BYTES_MAX, size - sent) for sent in range(0, size, LETTER_BYTES_MAX))
-        letters = [await self.post(source, destination, each, lifetime=lifetime) for each in sizes]
-        name = f"transfer-{len(self._transfers) + 1}"
-        self._transfers[name] = letters
-        return name
+        ends = _plain(source), _plain(destination)
+        post = partial(self.post, *ends, lifetime=lifetime)
+        return await self._transfers.start(ends, _plain(size_bytes), _ns(lifetime), post)
 
     async def submit(self, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
@@ -517,9 +515,7 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If no letter has this id.
         """
         letters = self._mesh.recorder.letters
-        if isinstance(name, str) and name in self._transfers:
-            return _joined(name, [letters[PacketId(part)] for part in self._transfers[name]])
-        return copy(_find(letters, name, "letter", "`post`"))
+        return self._transfers.outcome(name) or copy(_find(letters, name, "letter", "`post`"))
 
     async def job(self, name: str) -> JobOutcome:
         """Return the outcome of a job so far: its status and the state of each shard.
@@ -659,23 +655,6 @@ class ExperimentMesh(MeshObserver):
         self._runner.claims += 1
         if not holds:
             self._runner.failed_claims.append(str(what))
-
-
-def _joined(name: str, parts: list[LetterOutcome]) -> LetterOutcome:
-    """Return the outcome of a transfer, given those of its letters."""
-
-    def last(times: list[Instant | None]) -> Instant | None:
-        return None if None in times else max(at for at in times if at is not None)
-
-    failed = [part for part in parts if part.state not in ("ok", "sending")]
-    decisive = failed[:1] or parts
-    return msgspec.structs.replace(
-        parts[0],
-        letter=name,
-        state=next((part.state for part in decisive if part.state != "ok"), "ok"),
-        settled_at=last([part.settled_at for part in decisive]),
-        arrived_at=last([part.arrived_at for part in parts]),
-    )
 
 
 def _entry(action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any]) -> dict[str, Any]:

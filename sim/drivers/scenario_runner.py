@@ -35,11 +35,13 @@ from sim.scenario.actions import (
     Submit,
 )
 from sim.scenario.errors import ScenarioError
+from sim.scenario.modes import obstacle_to_flows
 from sim.scenario.node_selection import as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import place_of_metric
 from sim.scenario.topology import Topology
+from sim.scenario.wfformat import inputs_of, read_workflow
 from sim.world import World
 
 UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish)
@@ -55,6 +57,9 @@ TimeCallback = Callable[[Instant], None]
 
 REPORT_NS = 20 * MILLISECOND
 """Smallest step of simulated time by which the runner schedules its next progress report."""
+
+LARGE_WORKFLOW_BYTES = 1 << 30
+"""Total size of a workflow's files above which a run in mode `auto` changes to `flows`."""
 
 REPORTS = 100
 """Divisor of the elapsed simulated time that gives the step to the next progress report.
@@ -190,10 +195,28 @@ class ScenarioRunner:
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name
 
+    def why_no_flows(self) -> str:
+        """Return why large data cannot move as flows in this run, or "" if it can."""
+        if not isinstance(self.mesh, NodeMesh):
+            return "flows need the heap driver"
+        if obstacle := obstacle_to_flows(self.scenario):
+            return f"flows cannot model {obstacle}"
+        may_change = self.scenario.mode == "auto" and self.mesh.mode == "full"
+        return "" if may_change or self.mesh.mode == "flows" else 'flows need mode = "flows"'
+
     def _add_workflow(self, job: str, action: Submit) -> None:
-        """Compute the baselines of a workflow, and warn if even HEFT would miss its deadline."""
+        """Compute a workflow's baselines, check its deadline, and use flows if it is large."""
         workflow = workflow_outcome(job, action, self.scenario, self.setting, self.mesh.now)
         self._workflows.setdefault(job, workflow)
+        tasks = read_workflow(Path(action.workflow or ""))
+        size = sum(file.size_bytes for file in inputs_of(tasks))
+        size += sum(task.passed_bytes + task.final_bytes for task in tasks)
+        if size > LARGE_WORKFLOW_BYTES and isinstance(self.mesh, NodeMesh):
+            if reason := self.why_no_flows():
+                slow = f"the {size / 1e9:,.1f} GB of {workflow.file} move as packets, which is slow"
+                self.warn(f"{slow}: {reason}")
+            else:
+                self.mesh.use_flows()
         if workflow.heft_s and workflow.heft_s > action.deadline_s:
             late = f"{workflow.heft_s:,.0f} s for {workflow.file}"
             self.warn(f"even HEFT needs {late}: raise deadline_s, which is {action.deadline_s:g}")

@@ -4,7 +4,7 @@ Nodes still decide what to fetch, from where, in which order and over which path
 fetch has arrived in a packet, the rest moves as a flow at a max-min fair rate, and is copied from
 the source's store without events. Large flows take turns on their source's slow link, as their
 pieces would. A fetch goes back to requesting pieces whenever its best path is not up, or has a
-fault that only packets can show.
+fault that only packets can show. The large transfers of scripts share the same capacities.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
-from math import ceil, inf
+from math import ceil
 
 from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
 from meshd.network.blobs.blobs import Blobs
@@ -27,14 +28,15 @@ from meshd.network.blobs.paths import (
     disjoint_paths,
 )
 from meshd.network.blobs.turns import Rank, shared_link
-from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
-from protocols.types import SECOND, Cid, Duration, Instant, LinkId, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
+from sim.engine.flow_arcs import Arc, FlowArcs, Subflow
 from sim.engine.host import Host
-from sim.engine.medium import Link, Medium
+from sim.engine.medium import Medium
 from sim.engine.simulator import Simulator
+from sim.engine.transfer_flow import TransferFlow
 
 STEP_NS = SECOND
 """Longest time for which flows keep their rates, and their paths go unchecked."""
@@ -85,40 +87,6 @@ class FlowBlobs(Blobs):
         """Restart the idle timeouts of a fetch and its source, as the arrival of a piece does."""
         self._sources[fetch.source].on_answer(now)
         fetch.advance(now)
-
-
-class FlowNode(Node):
-    """A whole node whose fetches can become flows."""
-
-    blobs_type = FlowBlobs
-    blobs: FlowBlobs
-
-
-@dataclass(slots=True, eq=False)
-class Arc:
-    """One direction of a link, which all flows that cross it share."""
-
-    link: Link
-    side: int
-    sender: Host
-    receiver: Host
-    light_ns: Duration
-    """The one-way delay when a path was last chosen over this arc."""
-    sent_bytes: float = 0.0
-    """The bytes that had left the sender when the present rates were set."""
-
-
-@dataclass(slots=True, eq=False)
-class Subflow:
-    """The part of a flow that takes one path."""
-
-    arcs: list[Arc]
-    rtt_ns: Duration
-    """The time from a request to its piece, if no link is busy."""
-    limit: float = inf
-    """The rate that the request window allows, in bytes per nanosecond."""
-    rate: float = 0.0
-    """The max-min fair rate, in bytes per nanosecond."""
 
 
 @dataclass(slots=True, eq=False)
@@ -172,18 +140,29 @@ class BlobFlows:
         self._simulator = simulator
         self._medium = medium
         self._flows: dict[tuple[int, Cid], BlobFlow] = {}
-        self._arcs: dict[tuple[LinkId, int], Arc] = {}
+        self._transfers: list[TransferFlow] = []
+        self.arcs = FlowArcs(medium)
+        self.on_faulty_path: Callable[[], None] = lambda: None
+        """Reports that a transfer crosses a fault that is only modelled in part."""
         self._capacities: dict[Arc, float] = {}
         """The rate of each arc that flows cross, in bytes per nanosecond."""
         self._moved_at = simulator.now
         self._step_at: Instant | None = None
         self.moved_bytes = 0
-        """Total size of the pieces that flows have delivered."""
+        """Total size of the pieces and the whole transfers that flows have delivered."""
 
-    def attach(self, host: Host, node: FlowNode) -> None:
-        """Let the fetches of a host's new node become flows."""
-        node.blobs.take_over = lambda fetch: self._take_over(host, node.blobs, fetch)
-        node.blobs.on_scheduled = self._step_now
+    def attach(self, host: Host, node: Node) -> None:
+        """Let the fetches of a host's node become flows, even if the node is already running."""
+        blobs = node.blobs
+        blobs.__class__ = FlowBlobs  # Its only state of its own is the two callbacks.
+        assert isinstance(blobs, FlowBlobs)
+        blobs.take_over = partial(self._take_over, host, blobs)
+        blobs.on_scheduled = self._step_now
+
+    def add_transfer(self, transfer: TransferFlow) -> None:
+        """Move a transfer from now until it ends."""
+        self._transfers.append(transfer)
+        self._step_now()
 
     def settle(self) -> None:
         """Deliver what has flowed until now, before a fault is injected or links are measured."""
@@ -207,7 +186,7 @@ class BlobFlows:
     # --- steps ----------------------------------------------------------------------------------
 
     def _step_now(self) -> None:
-        if self._flows:
+        if self._flows or self._transfers:
             self._step_by(self._simulator.now)
 
     def _step_by(self, at: Instant) -> None:
@@ -227,8 +206,9 @@ class BlobFlows:
             is_running = flow.is_open and flow.blobs.is_running(flow.fetch)
             if not is_running or not (is_routed or self._route(flow)):
                 self._fall_back(flow)
+        self._transfers = [each for each in self._transfers if each.step(now)]
         self._set_rates(now)
-        if self._flows:
+        if self._flows or self._transfers:
             self._step_by(self._next_change(now))
 
     def _fall_back(self, flow: BlobFlow) -> None:
@@ -241,7 +221,10 @@ class BlobFlows:
         self._simulator.post(flow.host, event)
 
     def _set_rates(self, now: Instant) -> None:
-        subflows = []
+        pushed = [subflow for each in self._transfers for subflow in each.subflows]
+        if any(self.arcs.is_faulty(arc) for subflow in pushed for arc in subflow.arcs):
+            self.on_faulty_path()
+        subflows = list(pushed)
         for flow in self._flows.values():
             if now >= flow.grows_at:
                 flow.window = min(flow.fetch.first_window + flow.pieces, flow.blobs.window_max)
@@ -251,15 +234,16 @@ class BlobFlows:
                 subflow.rate = 0.0
             subflows += flow.subflows
         arcs = dict.fromkeys(arc for subflow in subflows for arc in subflow.arcs)
-        self._arcs = {(arc.link.id, arc.side): arc for arc in arcs}
-        self._capacities = {arc: _capacity(arc, now) for arc in arcs}
+        self.arcs.keep(arcs)
+        self._capacities = {arc: self.arcs.capacity(arc, now) for arc in arcs}
         for arc in arcs:
             arc.sent_bytes = arc.link.sent_bytes(arc.side, now)
         left = self._capacities
-        for tier in _tiers(self._flows.values()):
-            served = [flow for flow in tier if self._has_room(flow, left)]
-            if served:
-                left = share_fairly((each for flow in served for each in flow.subflows), left)
+        for tier in _tiers(self._flows.values()) or [[]]:
+            served = [each for flow in tier if self._has_room(flow, left) for each in flow.subflows]
+            if served or pushed:
+                left = share_fairly(served + pushed, left)
+            pushed = []  # Transfers take no turns, so they belong to the first tier.
 
     def _has_room(self, flow: BlobFlow, left: dict[Arc, float]) -> bool:
         first = flow.subflows[0].arcs[0]
@@ -267,12 +251,11 @@ class BlobFlows:
 
     def _next_change(self, now: Instant) -> Instant:
         """Return when a flow completes, a window grows, a contact ends or a gap may begin."""
-        times = [now + STEP_NS]
+        times = [now + STEP_NS] if self._capacities else []
         times += [arc.link.channel.finish or 0 for arc in self._capacities]
+        times += [at for each in self._transfers for at in each.changes(now)]
         for flow in self._flows.values():
-            best = flow.subflows[0]
-            # A flow that waits behind frames would otherwise take many tiny steps.
-            begin = max(now, *(arc.link.transmitters[arc.side].free_at for arc in best.arcs))
+            begin = flow.subflows[0].free_at(now)
             rate = sum(subflow.rate for subflow in flow.subflows)
             if rate > 0:
                 times.append(begin + max(1, ceil((flow.left_bytes - flow.credit_bytes) / rate)))
@@ -293,11 +276,17 @@ class BlobFlows:
             return
         shares = self._unused_shares(since, now)
         carried: defaultdict[Arc, float] = defaultdict(float)
+
+        def size_of(subflow: Subflow) -> float:
+            return subflow.rate * (now - since) * min(shares[arc] for arc in subflow.arcs)
+
+        for transfer in self._transfers:
+            transfer.move(size_of, carried)
         for flow in list(self._flows.values()):
             if not flow.is_open:
                 continue
             for subflow in (each for each in flow.subflows if each.rate):
-                size = subflow.rate * (now - since) * min(shares[arc] for arc in subflow.arcs)
+                size = 0.0 if any(map(self.arcs.is_faulty, subflow.arcs)) else size_of(subflow)
                 flow.credit_bytes += size
                 flow.fetch.byte_hops += round(size * len(subflow.arcs))
                 path = (flow.source.id, *(arc.receiver.id for arc in subflow.arcs))
@@ -318,7 +307,8 @@ class BlobFlows:
         It is 0 for an arc that has failed since the previous step.
         """
         loads: defaultdict[Arc, float] = defaultdict(float)
-        for flow in self._flows.values():
+        flows: list[BlobFlow | TransferFlow] = [*self._flows.values(), *self._transfers]
+        for flow in flows:
             for subflow in flow.subflows:
                 for arc in subflow.arcs if subflow.rate else ():
                     loads[arc] += subflow.rate * (now - since)
@@ -326,7 +316,7 @@ class BlobFlows:
         for arc, load in loads.items():
             frames = arc.link.sent_bytes(arc.side, now) - arc.sent_bytes
             room = max(0.0, self._capacities[arc] * (now - since) - frames)
-            shares[arc] = min(1.0, room / load) if self._is_up(arc, since) else 0.0
+            shares[arc] = min(1.0, room / load) if self.arcs.is_open(arc, since) else 0.0
         return shares
 
     def _deliver(self, flow: BlobFlow) -> None:
@@ -384,36 +374,19 @@ class BlobFlows:
             return None
         arcs = []
         for sender, receiver in pairwise(map(self._simulator.host_of, route.path)):
-            arc = self._arc(sender, receiver) if sender and receiver else None
+            arc = self.arcs.between(sender, receiver, now) if sender and receiver else None
             if arc is None or not self._is_up(arc, now):
                 return None
             arcs.append(arc)
         light_ns = 2 * sum(arc.light_ns for arc in arcs)
-        sending_ns = ceil(sum(CHUNK_BYTES_MAX / _link_rate(arc, now) for arc in arcs))
+        sending_ns = ceil(sum(CHUNK_BYTES_MAX / arc.link_rate(now) for arc in arcs))
         rtt_ns = light_ns + sending_ns
         # On a slower path, pieces hold up control messages for long enough to expire leases.
         return Subflow(arcs, rtt_ns) if rtt_ns <= RTT_MAX_NS else None
 
-    def _arc(self, sender: Host, receiver: Host) -> Arc | None:
-        link_id = sender.node.neighbours.ready_link(receiver.id) if sender.node else None
-        link = None if link_id is None else sender.links.get(link_id)
-        if link is None:
-            return None
-        side = link.side(sender.index)
-        arc = self._arcs.setdefault((link.id, side), Arc(link, side, sender, receiver, 0))
-        arc.light_ns = link.channel.light_time(self._simulator.now)
-        return arc
-
     def _is_up(self, arc: Arc, at: Instant) -> bool:
         """Return whether an arc is open at `at`, and has no fault that only packets can show."""
-        medium = self._medium
-        link = arc.link
-        for host in (arc.sender, arc.receiver):
-            if link.id not in host.links or host.backlog or host.clock or host.is_black_hole:
-                return False
-            if host.index in medium.impairments or host.index in medium.dishes:
-                return False
-        return link.channel.open_at(at) and medium.is_connected(*link.ends)
+        return self.arcs.is_open(arc, at) and not self.arcs.is_faulty(arc)
 
 
 def _arrival_of(flow: BlobFlow, now: Instant) -> int | None:
@@ -437,16 +410,6 @@ def _tiers(flows: Iterable[BlobFlow]) -> list[list[BlobFlow]]:
         tiers[0 if flow.arrival is None else ahead[first]].append(flow)
         ahead[first] += flow.arrival is not None
     return [tiers[place] for place in sorted(tiers)]
-
-
-def _link_rate(arc: Arc, now: Instant) -> float:
-    """Return the rate of an arc's link, in bytes per nanosecond."""
-    return arc.link.channel.rate_at(now, arc.side) / (8 * SECOND)
-
-
-def _capacity(arc: Arc, now: Instant) -> float:
-    """Return the rate of an arc's link, or the lower one that the forwarder's window allows."""
-    return min(_link_rate(arc, now), LINK_FLIGHT_BYTES_MAX / max(1, 2 * arc.light_ns))
 
 
 def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> dict[Arc, float]:

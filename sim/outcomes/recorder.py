@@ -112,7 +112,7 @@ class OutcomeRecorder:
         """Update the outcomes from one effect that a node produced at time `now`."""
         match effect:
             case PayloadArrived(packet=packet) if packet in self.letters:
-                self._letter_arrived(self.letters[packet], now)
+                self.on_letter_arrived(self.letters[packet], now)
             case PayloadArrived():
                 self._arrived(effect, now)
             case PayloadLost(packet=packet, code=code):
@@ -192,7 +192,8 @@ class OutcomeRecorder:
         source, destination = ends[::-1] if sent.port == "ping" else ends
         self._add(Arrival(now, "packet", sent.packet, source, destination))
 
-    def _letter_arrived(self, letter: LetterOutcome, now: Instant) -> None:
+    def on_letter_arrived(self, letter: LetterOutcome, now: Instant) -> None:
+        """Record the first arrival of a letter, or of a transfer that has moved as a flow."""
         if letter.arrived_at is None:
             letter.arrived_at = now
             self._add(Arrival(now, "letter", letter.letter, letter.source, letter.destination))

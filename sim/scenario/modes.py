@@ -2,7 +2,7 @@
 
 - `full` runs complete nodes, with invariant checks and a trace.
 - `flows` is like `full`, but moves blobs as flows (sim/engine/blob_flows.py). It is approximate, so
-  only a scenario that asks for it gets it.
+  a run gets it only by asking, or in mode `auto` from its first large transfer or workflow on.
 - `packets` runs nodes without jobs, letters and blobs (sim/engine/packet_node.py).
 - `paths` is like `packets`, but creates no events for hops on which a node would forward a packet
   immediately and unchanged (sim/engine/fast_path.py).
@@ -46,6 +46,7 @@ _WORK_CALLS = frozenset(
     (
         *("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival"),
         *("flip_bit", "reboot", "renew", "problems", "usage", "work", "is_right"),
+        *("state", "states", "table"),
     )
 )
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
@@ -65,7 +66,8 @@ def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
     if driver != "heap":
         raise ScenarioError(f"the {driver} driver runs whole daemons: use the heap driver", "mode")
     if scenario.mode == "flows":
-        _check_flows(scenario)
+        if obstacle := obstacle_to_flows(scenario):
+            raise ScenarioError(f'mode flows cannot model {obstacle}: set mode = "full"', "mode")
         return "flows"
     use = script_use_of(scenario, folder)
     need = _need_of_whole_nodes(scenario, use, script_actions(scenario, folder))
@@ -82,16 +84,14 @@ def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
     return scenario.mode
 
 
-def _check_flows(scenario: Scenario) -> None:
-    """Refuse a scenario in which no blob could move as a flow."""
+def obstacle_to_flows(scenario: Scenario) -> str:
+    """Return the feature of a scenario with which nothing can move as a flow, or ""."""
     obstacles = {
         "link.loss": scenario.link.loss,
         "the link policy lattice": has_lattice(scenario),
         "a custom routing rule": is_function_name(scenario.link.routing),
     }
-    for obstacle, applies in obstacles.items():
-        if applies:
-            raise ScenarioError(f'mode flows cannot model {obstacle}: set mode = "full"', "mode")
+    return next((obstacle for obstacle, applies in obstacles.items() if applies), "")
 
 
 def can_fail(scenario: Scenario) -> bool:

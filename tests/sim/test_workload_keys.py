@@ -164,9 +164,9 @@ def test_a_transfer_fails_if_a_part_expires(tmp_path: Path):
     run(tmp_path, body, **THIN, duration="30s")
 
 
-@pytest.mark.parametrize("size", ["0", "2**26 + 1", "1e6"])
+@pytest.mark.parametrize("size", ["0", "10**15 + 1", "1e6"])
 def test_a_transfer_of_an_impossible_size_is_refused(tmp_path: Path, size: str):
-    with pytest.raises(ScenarioError, match="from 1 to 67,108,864"):
+    with pytest.raises(ScenarioError, match="from 1 to 1,000,000,000,000,000,"):
         run(tmp_path, f'await mesh.transfer("a", "b", {size})')
 
 

@@ -13,7 +13,8 @@ from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND
 from sim.drivers.discrete_event import build_world
-from sim.engine.blob_flows import Subflow, share_fairly
+from sim.engine.blob_flows import share_fairly
+from sim.engine.flow_arcs import Subflow
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.repeated_bytes import RepeatedBytes
 from sim.outcomes.outcome import Outcome

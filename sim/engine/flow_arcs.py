@@ -1,0 +1,101 @@
+"""The directions of links as the fluid model sees them: their state, capacity and delay."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from math import inf
+
+from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
+from protocols.types import SECOND, Duration, Instant, LinkId
+from sim.engine.host import Host
+from sim.engine.medium import RATE_SHARE_MIN, Link, Medium
+
+
+class FlowArcs:
+    """The arcs that flows cross, with one `Arc` for each direction of a link."""
+
+    def __init__(self, medium: Medium) -> None:
+        self._medium = medium
+        self._arcs: dict[tuple[LinkId, int], Arc] = {}
+
+    def between(self, sender: Host, receiver: Host, now: Instant) -> Arc | None:
+        """Return the arc from a node to a peer, or None if they have no link that is ready."""
+        link_id = sender.node.neighbours.ready_link(receiver.id) if sender.node else None
+        link = None if link_id is None else sender.links.get(link_id)
+        if link is None:
+            return None
+        side = link.side(sender.index)
+        arc = self._arcs.setdefault((link.id, side), Arc(link, side, sender, receiver, 0))
+        arc.light_ns = link.channel.light_time(now)
+        return arc
+
+    def keep(self, arcs: Iterable[Arc]) -> None:
+        """Forget all arcs but these."""
+        self._arcs = {(arc.link.id, arc.side): arc for arc in arcs}
+
+    def is_open(self, arc: Arc, at: Instant) -> bool:
+        """Return whether an arc carries any data at `at`."""
+        link = arc.link
+        for host in (arc.sender, arc.receiver):
+            is_paused = host.backlog is not None and host.backlog.lag_ns is None
+            if link.id not in host.links or is_paused or host.is_black_hole:
+                return False
+        return link.channel.open_at(at) and self._medium.is_connected(*link.ends)
+
+    def is_faulty(self, arc: Arc) -> bool:
+        """Return whether an arc has a fault whose whole effect only packets can show."""
+        medium = self._medium
+        for host in (arc.sender, arc.receiver):
+            if host.backlog or host.clock:
+                return True
+            if host.index in medium.impairments or host.index in medium.dishes:
+                return True
+        return False
+
+    def delay_ns(self, arc: Arc) -> Duration:
+        """Return the light time of an arc, plus the delay that a fault adds."""
+        impairment = self._medium.impairment_on(arc.link, arc.side)
+        return arc.light_ns + (impairment.delay_ns if impairment else 0)
+
+    def capacity(self, arc: Arc, now: Instant) -> float:
+        """Return the bytes per nanosecond that the link, its faults and its window allow."""
+        rate = arc.link_rate(now)
+        if fault := self._medium.impairment_on(arc.link, arc.side):
+            rate *= max(fault.rate, RATE_SHARE_MIN) * (1 - fault.loss) * (1 - fault.corrupt)
+        return min(rate, LINK_FLIGHT_BYTES_MAX / max(1, 2 * self.delay_ns(arc)))
+
+
+@dataclass(slots=True, eq=False)
+class Arc:
+    """One direction of a link, which all flows that cross it share."""
+
+    link: Link
+    side: int
+    sender: Host
+    receiver: Host
+    light_ns: Duration
+    """The one-way delay when a path was last chosen over this arc."""
+    sent_bytes: float = 0.0
+    """The bytes that had left the sender when the present rates were set."""
+
+    def link_rate(self, now: Instant) -> float:
+        """Return the rate of the link, in bytes per nanosecond."""
+        return self.link.channel.rate_at(now, self.side) / (8 * SECOND)
+
+
+@dataclass(slots=True, eq=False)
+class Subflow:
+    """The part of a flow that takes one path."""
+
+    arcs: list[Arc]
+    rtt_ns: Duration
+    """The time from a request to its piece, if no link is busy."""
+    limit: float = inf
+    """The rate that the request window allows, in bytes per nanosecond."""
+    rate: float = 0.0
+    """The max-min fair rate, in bytes per nanosecond."""
+
+    def free_at(self, now: Instant) -> Instant:
+        """Return when the path has sent its frames. Steps before then would move almost nothing."""
+        return max(now, *(arc.link.transmitters[arc.side].free_at for arc in self.arcs))
