@@ -14,8 +14,8 @@ from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND
 from sim.drivers.discrete_event import build_world
 from sim.engine.blob_flows import share_fairly
-from sim.engine.flow_arcs import Subflow
 from sim.engine.blob_store import MemoryBlobStore
+from sim.engine.flow_arcs import Subflow
 from sim.engine.repeated_bytes import RepeatedBytes
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import result_rows, summarize_run

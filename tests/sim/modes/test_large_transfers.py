@@ -26,7 +26,12 @@ def passes(*windows: tuple[str, int, int]) -> dict[str, Any]:
         {"between": list(pair), "from": f"{begin}s", "to": f"{end}s", "rate_bps": 8e9}
         for pair, begin, end in windows
     ]
-    return {"members": list("abc"), "contacts": contacts, "duration": "200s", "node": {"roster": "all"}}
+    return {
+        "members": list("abc"),
+        "contacts": contacts,
+        "duration": "200s",
+        "node": {"roster": "all"},
+    }
 
 
 def arrival_s(scenario: dict[str, Any], to: str, size: int, *faults: Any) -> float | None:
