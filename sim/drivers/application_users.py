@@ -317,7 +317,11 @@ class ApplicationUsers:
             return self._failures.append(f"{action.name} was not stopped: {host.name} is down")
         controllers = self.world.applications_of(host).serving.controllers
         live = [model for model, group in controllers.groups.by_model.items() if group.is_member]
-        if not controllers.stop(action.name):
+        try:
+            is_stopped = controllers.stop(action.name)
+        except MeshError as error:
+            return self._failures.append(f"{action.name} was not stopped: {error.message}")
+        if not is_stopped:
             return self._failures.append(f"{action.name} was not stopped: it is not at {host.name}")
         for model in self._models:
             group = controllers.groups.by_model.get(model.id)
