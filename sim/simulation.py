@@ -1,77 +1,270 @@
-"""`Simulation`, a simulated mesh that plain Python creates, steps and closes.
-
-with sim.Simulation("quickstart", seed=1) as mesh:
-    mesh.run_for(5)
-"""
+"""`Simulation`, a simulated mesh that a notebook or a learning agent creates, steps and closes."""
 
 from __future__ import annotations
 
-import inspect
-import weakref
-from collections.abc import Callable, Iterable, Mapping
-from functools import partial, wraps
-from pathlib import Path
-from typing import Any, get_args
+import reprlib
+from collections import deque
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from html import escape
+from numbers import Integral
+from os import PathLike, fspath
+from pathlib import Path, PurePath
+from typing import Any
 
-from msgspec.structs import replace
+import numpy as np
+from msgspec import structs
 
-from sim.drivers.discrete_event import NodeMesh
-from sim.drivers.experiment_mesh import ExperimentMesh
-from sim.drivers.scenario_runner import ScenarioRunner
-from sim.drivers.stepping import Stepper, ThreadStepper
+from meshd.base.names import did_you_mean
+from protocols.errors import InputError
+from sim.drivers.blocking_mesh import BlockingMesh
+from sim.drivers.call_script import CALLS_FILE
 from sim.experiment import drawn_for, open_scenario, prepare
-from sim.scenario.actions import ApplicationAction
+from sim.outcomes.outcome import Outcome
+from sim.outcomes.result import RunResult, summarize_failed_run, summarize_run
+from sim.report.map_data import map_data_of
+from sim.report.run_folder import (
+    REPEAT_FILE,
+    FinishedRun,
+    SavedRun,
+    digest_of,
+    files_digest,
+    files_of,
+    write_run,
+)
+from sim.scenario.actions import ACTIONS
+from sim.scenario.driver_support import check_supported
+from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
-from sim.scenario.modes import mode_of
-from sim.scenario.script_actions import caller_script, may_do
-from sim.scenario.topology import with_truth
+from sim.scenario.schedule import unsent_warnings
+from sim.scenario.schema import WHOLE_MODES
+from sim.scenario.script_actions import CALLER, caller_script, script_actions
+from sim.scenario.topology import Topology, with_truth
+from sim.scenario.unused_keys import unused_key_warnings
+
+TOPOLOGIES_MAX = 4
+"""Number of the latest scenarios whose orbits and contact plans are kept for further episodes."""
+
+_TOPOLOGIES: deque[tuple[str, Topology]] = deque(maxlen=TOPOLOGIES_MAX)
+"""The kept topologies, each with the digest of its scenario and that scenario's files."""
+
+_TEXTS = {
+    "name": "simulation",
+    "question": "What happened in this simulation?",
+    "method": "Python code stepped the mesh.",
+    "expectation": "None was stated.",
+}
+"""The texts of a scenario that a dictionary may leave out."""
 
 
-def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(method)
-    def call(self: Simulation, /, *arguments: Any, **keys: Any) -> Any:
-        return self._stepper.call(partial(method, self._mesh, *arguments, **keys))
+class Simulation(BlockingMesh):
+    """A simulated mesh in the caller's process, with all calls of an experiment and no `await`.
 
-    return call
+        with sim.Simulation("quickstart", seed=1) as mesh:
+            mesh.run_for(5)
 
+    Several may be open at once. Each must be used by one thread at a time.
 
-class Simulation:
-    """A simulated mesh with all calls of `ExperimentMesh`, which need no `await` here."""
+    Args:
+        scenario: A dictionary with the keys of a scenario, the path of a .toml or .py file, or the
+            name of a bundled scenario. The caller takes the place of the scenario's script.
+        seed: The random seed. With the same calls, it gives the same trace as `meshsim run`.
+        actions: The words of the actions for which the nodes must be prepared, unless the scenario
+            has them: `publish`, `publish-sky`, and those of streams and served models.
+        trace: Whether to compute the hash of the trace. The run is the same without it.
+
+    Raises:
+        ScenarioError: If the scenario or another argument is invalid.
+    """
 
     def __init__(
         self,
-        scenario: Mapping[str, Any] | str | Path,
+        scenario: Mapping[str, Any] | str | PathLike[str],
         seed: int = 1,
         *,
         actions: Iterable[str] = (),
+        trace: bool = True,
     ) -> None:
-        script = caller_script(actions)
-        if isinstance(scenario, Mapping):
-            texts = dict.fromkeys(("name", "question", "method", "expectation"), "simulation")
-            checked = scenario_from_mapping({**texts, **scenario, "script": script})
-            document = ScenarioFile(Path(script), "", checked)
-        else:
-            document = open_scenario(str(scenario))
-        document = document.with_scenario(replace(document.scenario, script=script))
-        document = drawn_for(document, seed)
+        seed = _checked_seed(seed)
+        given = _document_of(scenario)
+        document, warnings = _for_caller(drawn_for(given, seed), actions)
         asked = document.scenario
-        topology = with_truth(prepare(document), asked, seed)
-        mode = mode_of(asked, document.folder, "heap")
-        has_tasks = may_do(asked, document.folder, *get_args(ApplicationAction))
-        self._stepper = ThreadStepper() if has_tasks else Stepper()
-        nodes = self._stepper.call(partial(NodeMesh, asked, topology, seed, mode))
-        self._mesh = ExperimentMesh(ScenarioRunner(asked, topology, nodes))
-        last = nodes.users.world.close if nodes.users else lambda: None
-        self.close = weakref.finalize(self, self._stepper.close, last)
+        self._files = files_of(document)
+        topology = _topology_of(document, self._files)
+        try:
+            check_supported(asked, "heap")
+            super().__init__(asked, with_truth(topology, asked, seed), seed, trace=trace)
+        except ScenarioError as error:
+            raise document.with_location(error) from None
+        unused = unused_key_warnings(asked, document.folder, "heap")
+        for warning in (*warnings, *topology.warnings, *unsent_warnings(asked), *unused):
+            self._run.warn(warning)
 
-    def __getattr__(self, name: str) -> Any:
-        method = getattr(ExperimentMesh, name, None)
-        if inspect.isfunction(method):
-            return partial(_blocking(method), self)
-        return getattr(self._mesh, name)
+    def __repr__(self) -> str:
+        if self._open is None:
+            return "<Simulation, closed>"
+        name = self._open.scenario.name
+        return f"<Simulation {name!r}, seed {self.seed}, at {self.now_s:g} s>"
 
-    def __enter__(self) -> Simulation:
-        return self
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The warnings so far, which `meshsim run` would print."""
+        return self._outcome().warnings
 
-    def __exit__(self, *error: object) -> None:
-        self.close()
+    def finish(self) -> RunResult:
+        """Advance to the end of the scenario, make the final checks, and return the result.
+
+        Afterwards the mesh can be read and saved, but not changed. The result's `met` tells whether
+        all expectations and claims hold.
+
+        Raises:
+            ScenarioError: If an exception has stopped the run, or `expect` names an unknown metric.
+            Violation: If an invariant is violated.
+        """
+        run = self._run
+        if not run.is_finished:
+            run.change(run.run_to_end)
+            run.is_finished = True
+        return summarize_run(run.scenario, self._outcome(), run.wall_s)
+
+    def save(self, folder: str | PathLike[str], *, report: bool = True) -> Path:
+        """Write the run's folder as `meshsim run` does, and return its path.
+
+        Before `finish`, the run so far is saved as incomplete, and may go on. The folder holds the
+        calls as a script, so that `meshsim run FOLDER/repeat.toml` repeats them.
+
+        Args:
+            folder: A new or empty folder, or one with a run of this name and seed to replace.
+            report: Whether to draw `report.html`, which takes seconds.
+
+        Raises:
+            InputError: "folder-in-use" or "folder-unwritable".
+        """
+        path = Path(folder).expanduser()
+        run = self._as_run(path)
+        try:
+            write_run(path, run, _page_of if report else None)
+        except InputError as error:
+            raise InputError(error.code, error.message.replace("--out", "another folder")) from None
+        return path
+
+    def report(self) -> NotebookReport:
+        """Draw the report of the run so far, which a notebook shows as the value of a cell."""
+        path = Path("SAVED-FOLDER")
+        run = self._as_run(path)
+        return NotebookReport(
+            _page_of(SavedRun(path, run.record, run.outcome, run.chart, run.topology))
+        )
+
+    def _outcome(self) -> Outcome:
+        run = self._run
+        outcome: Outcome = run.stepper.call(run.outcome_after_error if run.failure else run.outcome)
+        if run.failure:
+            outcome = structs.replace(outcome, broken=(*outcome.broken, run.failure))
+        if run.script.trouble:
+            warning = f"a saved folder cannot repeat this run: {run.script.trouble}"
+            outcome = structs.replace(outcome, warnings=(*outcome.warnings, warning))
+        return outcome
+
+    def _as_run(self, folder: Path) -> FinishedRun:
+        """Return the run so far, as that of an experiment in `folder` with the same calls."""
+        run = self._run
+        outcome = self._outcome()
+        scenario = structs.replace(run.scenario, script=CALLS_FILE)
+        summarize = summarize_run if run.is_finished else summarize_failed_run
+        return FinishedRun(
+            document=ScenarioFile(folder / REPEAT_FILE, "", scenario),
+            changes=(),
+            result=summarize(scenario, outcome, run.wall_s),
+            outcome=outcome,
+            chart=map_data_of(run.setting, scenario.start, outcome),
+            topology=run.setting,
+            files={**self._files, CALLS_FILE: run.script.source.encode()},
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class NotebookReport:
+    """A run's report. Jupyter shows it in a frame, so that its styles leave the notebook alone."""
+
+    html: str = field(repr=False)
+    """The whole page, which needs no other file."""
+
+    def _repr_html_(self) -> str:
+        style = "width: 100%; height: 800px; border: 0"
+        # Without a base, a link to a section would load the notebook's own page into the frame.
+        page = self.html.replace("<title>", '<base href="about:srcdoc"><title>', 1)
+        return f'<iframe title="Report" style="{style}" srcdoc="{escape(page)}"></iframe>'
+
+
+def _page_of(run: SavedRun) -> str:
+    from sim.report.run_report import report_of  # matplotlib is slow to import
+
+    return report_of(run)
+
+
+def _checked_seed(seed: object) -> int:
+    if not isinstance(seed, Integral):
+        raise ScenarioError(f"the seed must be a whole number, but is {reprlib.repr(seed)}")
+    return int(seed)
+
+
+def _document_of(scenario: object) -> ScenarioFile:
+    """Load a scenario. The files that a dictionary names are in the working directory."""
+    if isinstance(scenario, str | PathLike):
+        document = open_scenario(fspath(scenario))
+        return replace(document, path=document.path.absolute())
+    if not isinstance(scenario, Mapping):
+        advice = "give a dictionary, a path or the name of a bundled scenario"
+        raise ScenarioError(f"{reprlib.repr(scenario)} is not a scenario: {advice}")
+    checked = scenario_from_mapping({**_TEXTS, "script": CALLER, **_plain(scenario)})
+    return ScenarioFile(Path.cwd() / CALLER, "", checked).with_scenario(checked)
+
+
+def _plain(value: Any) -> Any:
+    """Convert NumPy's values and paths, at any depth, to those of a scenario's file."""
+    match value:
+        case Mapping():
+            return {key: _plain(each) for key, each in value.items()}
+        case list() | tuple():
+            return [_plain(each) for each in value]
+        case np.generic() | np.ndarray():
+            return value.tolist()
+    return str(value) if isinstance(value, PurePath) else value
+
+
+def _for_caller(document: ScenarioFile, actions: Iterable[str]) -> tuple[ScenarioFile, list[str]]:
+    """Return the scenario with whole nodes and the caller as its script, and any warnings."""
+    scenario = document.scenario
+    words = [actions] if isinstance(actions, str) else list(map(str, actions))
+    for word in words:
+        if word not in ACTIONS:
+            raise ScenarioError(f"no action is called {word!r}{did_you_mean(word, ACTIONS)}")
+    warnings = []
+    if scenario.script not in ("", CALLER):
+        words += script_actions(scenario, document.folder).words
+        warnings.append(f"your calls replace the script {scenario.script} and its `expect`")
+        scenario = structs.replace(scenario, expect={})
+    if scenario.mode not in WHOLE_MODES:
+        if scenario.mode != "auto":
+            warnings.append(f"a Simulation has whole nodes, so mode full replaces {scenario.mode}")
+        scenario = structs.replace(scenario, mode="full")
+    scenario = structs.replace(scenario, script=caller_script(words))
+    return replace(document, scenario=scenario), warnings
+
+
+def _topology_of(document: ScenarioFile, files: Mapping[str, bytes]) -> Topology:
+    """Return the part of a mesh that no seed changes, from an earlier episode if possible.
+
+    A user's link policy, routing rule or placement rule may have state, so it is never shared.
+    """
+    scenario = document.scenario
+    if scenario.link.sources:
+        return prepare(document)
+    digest = digest_of(scenario, scenario.mode, files_digest(scenario, files))
+    for known, topology in tuple(_TOPOLOGIES):
+        if known == digest and topology.folder == document.folder:
+            return topology
+    topology = prepare(document)
+    _TOPOLOGIES.append((digest, topology))
+    return topology

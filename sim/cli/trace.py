@@ -14,6 +14,7 @@ from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from sim.cli.options import RunCode
 from sim.cli.progress import run_progress
+from sim.drivers.call_script import CALLS_FILE
 from sim.experiment import run_experiment
 from sim.report.atomic import check_writable
 from sim.report.run_folder import RESULT_FILE, read_outcome, read_run, topology_of
@@ -50,8 +51,9 @@ def trace(
     """Print every input and output of the nodes in a run.
 
     Each line is an event that a node received (<) or an effect that it produced (>). Runs under the
-    heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, and a
-    long run may have none. Such a run is first repeated with whole nodes.
+    heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, nor
+    has a saved `Simulation`, and a long run may have none. Such a run is first repeated with whole
+    nodes.
 
     Example: meshsim trace runs/quickstart-heap-1 --node London --since 10s --until 10.2s
     """
@@ -60,7 +62,8 @@ def trace(
     first = outcome.start + parse_duration(begin)
     last = outcome.start + parse_duration(end) if end else outcome.finish + 1
     is_long = outcome.driver == "heap" and outcome.finish - outcome.start > LONG_RUN_NS
-    if (outcome.mode not in WHOLE_MODES or is_long) and not (folder / TRACE_FILE).exists():
+    may_lack_trace = outcome.mode not in WHOLE_MODES or is_long or (folder / CALLS_FILE).exists()
+    if may_lack_trace and not (folder / TRACE_FILE).exists():
         _record_trace(folder, run_code)
     for entry in read_trace(folder / TRACE_FILE):
         if entry.at >= last:

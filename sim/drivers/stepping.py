@@ -6,19 +6,26 @@ import inspect
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from contextlib import ExitStack
 from queue import SimpleQueue
 from typing import Any
 
 from protocols.types import Instant
 from sim.drivers.scenario_runner import calling_line
 from sim.engine.simulator import rare_collections
+from sim.scenario.errors import ScenarioError
 
 
 class Stepper:
     """Performs the calls of one mesh in the caller's thread."""
 
-    line = ""
-    """The file and line of the user's current call, if another thread performs it."""
+    def __init__(self) -> None:
+        self.on_close = ExitStack()
+        """The callbacks that release the mesh."""
+
+    def calling_line(self) -> str:
+        """Return the file name and line of the user's call that is being performed."""
+        return calling_line()
 
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function or a coroutine function of the mesh, and return its result."""
@@ -28,9 +35,9 @@ class Stepper:
     def on_progress(self, now: Instant) -> None:
         """Receive the simulated time as it advances."""
 
-    def close(self, last: Callable[[], None]) -> None:
-        """Call a last function, which releases the mesh."""
-        last()
+    def close(self) -> None:
+        """Release the mesh."""
+        self.on_close.close()
 
 
 class ThreadStepper(Stepper):
@@ -41,13 +48,21 @@ class ThreadStepper(Stepper):
     """
 
     def __init__(self) -> None:
+        super().__init__()
+        self._line = ""
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         self._is_interrupted = False
         self._thread = threading.Thread(target=self._serve, name="simulation", daemon=True)
         self._thread.start()
 
+    def calling_line(self) -> str:
+        return self._line
+
     def call(self, function: Callable[[], Any]) -> Any:
-        self.line = calling_line()
+        if not self._thread.is_alive():
+            advice = "make a simulation with streams or models in the process that uses it"
+            raise ScenarioError(f"the mesh's thread has not survived a fork: {advice}")
+        self._line = calling_line()
         future: Future[Any] = Future()
         with rare_collections():
             self._calls.put((lambda: _result_of(function), future))
@@ -64,12 +79,15 @@ class ThreadStepper(Stepper):
         if self._is_interrupted:
             raise KeyboardInterrupt
 
-    def close(self, last: Callable[[], None]) -> None:
+    def close(self) -> None:
+        if not self._thread.is_alive():
+            return
         future: Future[None] = Future()
-        self._calls.put((last, future))
+        self._calls.put((super().close, future))
         self._calls.put(None)
         if threading.current_thread() is not self._thread:  # A finalizer may run in any thread.
             self._thread.join()
+            future.result()
 
     def _serve(self) -> None:
         while call := self._calls.get():

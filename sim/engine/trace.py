@@ -54,6 +54,8 @@ class Trace:
 
     sink: TraceSink | None = None
     """An optional callback, such as a file's `write`, that receives all hashed bytes in order."""
+    is_hashed = True
+    """Whether events and effects are hashed. Otherwise they are only counted."""
 
     def __init__(self, lines_max: int = 0) -> None:
         self._hash = hashlib.blake2b(digest_size=16)
@@ -67,9 +69,9 @@ class Trace:
 
     @property
     def hash(self) -> str:
-        """The hexadecimal digest of all entries so far."""
+        """The hexadecimal digest of all entries so far, or "" if they are not hashed."""
         self._flush()
-        return self._hash.hexdigest()
+        return self._hash.hexdigest() if self.is_hashed else ""
 
     def add_event(self, at: Instant, node: int, event: Event) -> None:
         self._add(at, node, "<", (event,))
@@ -108,6 +110,8 @@ class Trace:
 
     def _add(self, at: Instant, node: int, direction: str, items: Sequence[Event | Effect]) -> None:
         self.count += len(items)
+        if not self.is_hashed:
+            return
         for what in items:
             kind = type(what)
             code = self._codes.get((direction, kind)) or self.type_code(direction, kind)

@@ -57,6 +57,7 @@ from sim.scenario.schema import (
     Scenario,
     Truth,
 )
+from sim.scenario.script_actions import CALLER
 from sim.scenario.workload import check_job
 
 EXPERIMENTS = Path(__file__).parents[1] / "experiments"
@@ -120,6 +121,8 @@ class ScenarioFile:
             if lines:
                 in_script = ParsedDocument({}, {"": lines[-1] or 0}, str(script), is_terse=True)
                 return ScenarioError.from_faults(error.faults, in_script)
+        if self.path.name == CALLER:  # A dictionary has no lines.
+            return error
         if not self.text:
             return ScenarioError.from_faults(error.faults, script_document(self.path))
         document = ParsedDocument({}, key_lines(self.text), str(self.path), is_terse=True)

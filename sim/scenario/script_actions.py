@@ -31,6 +31,11 @@ class ScriptActions(NamedTuple):
     is_exact: bool = True
     """Whether every call of `do` has a literal word, so that the script can do no other action."""
 
+    @property
+    def words(self) -> list[str]:
+        """The words of these actions, such as `kill`."""
+        return [word for word, kind in ACTIONS.items() if kind in self.kinds]
+
 
 def caller_script(words: Iterable[str]) -> str:
     """Return the `script` of a scenario whose caller has declared the actions with these words."""

@@ -15,6 +15,7 @@ from rich.console import Console
 from tests.bench import (
     dashboard,
     emulator,
+    episodes,
     executor,
     full,
     kernel,
@@ -65,6 +66,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "whole": lambda console: whole.show(console, whole.THOUSAND),
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
     "quiet": quiet.show,
+    "episodes": episodes.show,
     "full": full.show,
     "sockets": sockets.show,
     "releases": releases.show,

@@ -186,6 +186,8 @@ CONSTELLATIONS = (
         "unreadable-file",
     ),
     Limit("size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"),
+    Limit("calls that a saved `Simulation` can repeat", "sim.drivers.call_script:CALLS_MAX"),
+    Limit("scenarios whose plans are kept for episodes", "sim.simulation:TOPOLOGIES_MAX"),
     Limit("runs in a sweep (settings times seeds)", "sim.sweep:TRIALS_MAX", "", "bad-scenario"),
     Limit("fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"),
     Limit(

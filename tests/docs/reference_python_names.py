@@ -61,6 +61,14 @@ SECTIONS = {
             "arrival": "the `Arrival` that `mesh.next_arrival` returns",
         },
     ),
+    "A mesh that Python steps": (
+        "See [Step a mesh from Python](../simulation/notebooks.md).",
+        ("sim:Simulation",),
+        {
+            "run_result": "what `Simulation.finish` returns",
+            "report": "what `Simulation.report` returns",
+        },
+    ),
     "Results": ("See [From run to paper](../research/paper.md).", ("sim.results:",), {}),
     "Your own rules": (
         "See [Your own algorithms](../research/own-algorithms.md).",

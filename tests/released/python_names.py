@@ -51,6 +51,8 @@ HANDED = {
     "job_shard": "sim.outcomes.outcome:ShardOutcome",
     "job_event": "sim.outcomes.outcome:JobEvent",
     "arrival": "sim.outcomes.outcome:Arrival",
+    "run_result": "sim.outcomes.result:RunResult",
+    "report": "sim.simulation:NotebookReport",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",
     "routing_view": "meshd.routing.own_rule:RoutingView",
     "hop": "meshd.routing.rule_instance:HopReport",
@@ -187,6 +189,7 @@ def _parse_arguments(text: str) -> tuple[list[str], set[str], set[str], set[str]
 
 
 def _exported() -> Iterator[str]:
+    yield "sim:Simulation"
     for name in EXPORTING:
         module = import_module(name)
         classes = [

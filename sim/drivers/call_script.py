@@ -1,0 +1,107 @@
+"""`CallScript`, which records the calls on a `Simulation` as an experiment that repeats them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from keyword import iskeyword
+from pathlib import PurePath
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from sim.scenario.actions import ACTIONS
+
+CALLS_FILE = "simulation_calls.py"
+"""Name of the script in the folder of a saved `Simulation`."""
+
+CALLS_MAX = 100_000
+"""Maximum number of calls that are recorded. A longer run goes on, but cannot be repeated."""
+
+_OPENING = '''\
+"""The calls that were made on a `Simulation`, in their order."""
+
+from contextlib import suppress
+
+from sim.scenario import actions
+
+
+async def experiment(mesh):'''
+"""The text of the script up to its first call."""
+
+
+class CallScript:
+    """The source of an experiment, to which each call that changes a mesh adds a statement.
+
+    Args:
+        declared: The words of the actions for which the nodes were prepared.
+    """
+
+    def __init__(self, declared: Iterable[str]) -> None:
+        self._declared = sorted(declared)
+        self._statements: list[str] = []
+        self.trouble = ""
+        """The reason why the script cannot repeat the run, or "" if it can."""
+
+    def add(
+        self, call: str, arguments: Sequence[Any], keys: Mapping[str, Any], *, was_refused: bool
+    ) -> None:
+        """Record a call such as `await mesh.kill`. One that was refused may have advanced time."""
+        if len(self._statements) >= CALLS_MAX:
+            self.trouble = f"it has more than {CALLS_MAX:,} calls"
+        if self.trouble:
+            return
+        try:
+            statement = f"{call}({_arguments(arguments, keys)})"
+        except TypeError as error:
+            self.trouble = "" if was_refused else f"`{call}` was given {error}"
+            return
+        self._statements.append("with suppress(Exception):\n        " * was_refused + statement)
+
+    @property
+    def source(self) -> str:
+        """The script. If it cannot repeat the run, it fails at once and gives the reason."""
+        lines = [f'    await mesh.do("{word}")' for word in self._declared]
+        if lines:
+            lines.insert(0, "if False:  # The nodes are prepared for the actions that are named.")
+        refusal = f"this run cannot be repeated: {self.trouble}"
+        lines += [f"raise RuntimeError({refusal!r})"] if self.trouble else self._statements
+        return "\n    ".join((_OPENING, *(lines or ["pass"]))) + "\n"
+
+
+def _arguments(arguments: Iterable[Any], keys: Mapping[str, Any]) -> str:
+    texts = [_literal(each) for each in arguments]
+    for key, value in keys.items():
+        is_name = key.isidentifier() and not iskeyword(key)
+        texts.append(f"{key}={_literal(value)}" if is_name else f"**{_literal({key: value})}")
+    return ", ".join(texts)
+
+
+def _literal(value: Any) -> str:
+    """Return a Python expression that means the same to a mesh as the value.
+
+    Raises:
+        TypeError: If there is none.
+    """
+    match value:
+        case np.generic() | np.ndarray() if value.dtype != np.longdouble:
+            return _literal(value.tolist())
+        case None | bool():
+            return repr(value)
+        case int():
+            return repr(int(value))
+        case float():
+            return repr(float(value)) if math.isfinite(value) else f'float("{value}")'
+        case str() | PurePath():
+            return repr(str(value))
+        case Mapping():
+            return f"{{{', '.join(f'{_literal(k)}: {_literal(v)}' for k, v in value.items())}}}"
+        case msgspec.Struct() if type(value) in ACTIONS.values():
+            fields = msgspec.structs.asdict(value).items()
+            given = {key: each for key, each in fields if each is not msgspec.UNSET}
+            return f"actions.{type(value).__name__}({_arguments((), given)})"
+        case Collection():
+            items = sorted(value) if isinstance(value, set | frozenset) else value
+            return f"[{_arguments(items, {})}]"
+    raise TypeError(f"a {type(value).__name__}, which cannot be written as a literal")

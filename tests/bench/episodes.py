@@ -1,0 +1,78 @@
+"""The CPU time of an episode and of a step of `sim.Simulation`, and the memory of many episodes."""
+
+from __future__ import annotations
+
+from statistics import median
+from time import process_time
+from typing import Any
+
+import psutil
+from rich.console import Console
+from rich.table import Table
+
+from sim import Simulation
+
+SCENARIO = {
+    "constellation": "D:8000:55:24/4/1",
+    "stations": ["London"],
+    "duration": "200s",
+    "invariants": False,
+    "node": {"roster": "all"},
+}
+"""Twenty-four satellites and the station that offloads tasks to them."""
+
+SMALL = SCENARIO | {"constellation": "D:8000:55:3/1/0"}
+"""The mesh of which a thousand episodes are run."""
+
+STEPS = 100
+"""Number of steps that are timed."""
+
+
+def episode_s(seed: int) -> float:
+    """Return the CPU time to make a mesh, run it until its links are up, and close it."""
+    began = process_time()
+    with Simulation(SCENARIO, seed, trace=False) as mesh:
+        mesh.run_for(1)
+    return process_time() - began
+
+
+def steps_per_s(steps: int = STEPS, **keys: Any) -> float:
+    """Return the steps in a second of CPU time. Each submits one task and advances one second."""
+    with Simulation(SCENARIO, trace=False) as mesh:
+        mesh.run_for(1)
+        began = process_time()
+        jobs = []
+        for step in range(steps):
+            on = [mesh.names[step % 24]]
+            jobs.append(mesh.submit("London", "London", shards=1, on=on, estimate_s=0.5, **keys))
+            mesh.run_for(1)
+        spent = process_time() - began
+        mesh.run_for(5)
+        assert all(mesh.job(job).status == "completed" for job in jobs)
+    return steps / spent
+
+
+def resident_mb(episodes: int) -> list[float]:
+    """Return the resident memory after each of some short episodes, which all have other seeds."""
+    sizes = []
+    for seed in range(episodes):
+        with Simulation(SMALL, seed, trace=False) as mesh:
+            mesh.run_for(1 + seed / episodes)
+            mesh.submit("London", "London", shards=1, estimate_s=0.5, guardians=1)
+            mesh.run_for(1)
+        sizes.append(psutil.Process().memory_info().rss / 1e6)
+    return sizes
+
+
+def show(console: Console) -> None:
+    """Print the cost of episodes and steps beside their goals."""
+    steps_per_s(5)  # This loads the kernels and predicts the contacts.
+    table = Table("24 satellites, without invariants or a trace", "measured", "goal", "met")
+    seconds = median(map(episode_s, range(15)))
+    met = "yes" if seconds <= 0.2 else "no"
+    table.add_row("CPU time of a new episode and its first second", f"{seconds:.3f} s", "0.2 s", met)
+    for label, keys in (("one guardian", {"guardians": 1}), ("the default guardians", {})):
+        rate = steps_per_s(**keys)
+        met = "yes" if rate >= 50 else "no"
+        table.add_row(f"steps a second, with {label}", f"{rate:.0f}", "50", met)
+    console.print(table)
