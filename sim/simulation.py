@@ -245,9 +245,8 @@ def _for_caller(document: ScenarioFile, actions: Iterable[str]) -> tuple[Scenari
         words += script_actions(scenario, document.folder).words
         warnings.append(f"your calls replace the script {scenario.script} and its `expect`")
         scenario = structs.replace(scenario, expect={})
-    if scenario.mode not in WHOLE_MODES:
-        if scenario.mode != "auto":
-            warnings.append(f"a Simulation has whole nodes, so mode full replaces {scenario.mode}")
+    if scenario.mode not in (*WHOLE_MODES, "auto"):  # For a caller, `auto` selects `full`.
+        warnings.append(f"a Simulation has whole nodes, so mode full replaces {scenario.mode}")
         scenario = structs.replace(scenario, mode="full")
     scenario = structs.replace(scenario, script=caller_script(words))
     return replace(document, scenario=scenario), warnings

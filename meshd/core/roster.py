@@ -146,6 +146,11 @@ def decode_entry(record: Record) -> StatementEntry:
     return _read(record.statement, record.signature)
 
 
+def forget_statements() -> None:
+    """Empty the cache of decoded statements, which all rosters of this process share."""
+    _read.cache_clear()
+
+
 @lru_cache(READ_MAX)
 def _read(data: bytes, signature: bytes) -> StatementEntry:
     record = Record(data, signature)

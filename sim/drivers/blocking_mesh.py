@@ -13,13 +13,16 @@ from functools import partial, wraps
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Self, TypeVar, get_args
 
+from meshd.core.roster import forget_statements
 from protocols.errors import InputError, MeshError
+from protocols.tag import tag_of
 from protocols.types import SECOND, Instant
 from sim.drivers.call_script import CallScript
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.experiment_mesh import ExperimentMesh
 from sim.drivers.scenario_runner import ScenarioRunner
 from sim.drivers.stepping import Stepper, ThreadStepper
+from sim.engine.identity import forget_signatures
 from sim.invariants.checker import Violation
 from sim.scenario.actions import Action, ApplicationAction, Publish, PublishSky
 from sim.scenario.errors import ScenarioError
@@ -83,6 +86,9 @@ class BlockingMesh:
         mode = mode_of(scenario, topology.folder, "heap")
         has_tasks = may_do(scenario, topology.folder, *get_args(ApplicationAction))
         stepper = ThreadStepper() if has_tasks else Stepper()
+        # Each seed has other node ids, with which these caches would fill tens of megabytes.
+        for forget in (forget_statements, forget_signatures, tag_of.cache_clear):
+            stepper.on_close.callback(forget)
         self._release = weakref.finalize(self, stepper.close)
         try:
             nodes: NodeMesh = stepper.call(partial(NodeMesh, scenario, topology, seed, mode))
@@ -181,7 +187,7 @@ class SteppedRun(ScenarioRunner):
         super().schedule(at, action)
 
     def _check_prepared(self, action: Action) -> None:
-        if isinstance(action, self._unprepared):
+        if any(type(action) in group for group in self._unprepared):
             word = type(action).__struct_config__.tag
             advice = f'make the mesh with Simulation(..., actions=["{word}"])'
             message = f"the nodes must be prepared for `{word}` when they start: {advice}"

@@ -27,7 +27,9 @@ from contextlib import suppress
 from sim.scenario import actions
 
 
-async def experiment(mesh):'''
+async def experiment(mesh):
+    if False:  # The calls that a script names decide how its nodes are prepared.
+        await mesh.work()'''
 """The text of the script up to its first call."""
 
 
@@ -63,11 +65,9 @@ class CallScript:
     def source(self) -> str:
         """The script. If it cannot repeat the run, it fails at once and gives the reason."""
         lines = [f'    await mesh.do("{word}")' for word in self._declared]
-        if lines:
-            lines.insert(0, "if False:  # The nodes are prepared for the actions that are named.")
         refusal = f"this run cannot be repeated: {self.trouble}"
         lines += [f"raise RuntimeError({refusal!r})"] if self.trouble else self._statements
-        return "\n    ".join((_OPENING, *(lines or ["pass"]))) + "\n"
+        return "\n    ".join((_OPENING, *lines)) + "\n"
 
 
 def _arguments(arguments: Iterable[Any], keys: Mapping[str, Any]) -> str:

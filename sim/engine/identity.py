@@ -184,6 +184,11 @@ def _shared_aead() -> AESGCM:
     return AESGCM(bytes(16))
 
 
+def forget_signatures() -> None:
+    """Empty the cache of modelled signatures, which all worlds of this process share."""
+    _keyed_hash.cache_clear()
+
+
 @lru_cache(1 << 14)
 def _keyed_hash(author: NodeId, message: bytes) -> bytes:
     return hashlib.blake2b(message, key=author.encode()[:64], digest_size=32).digest()

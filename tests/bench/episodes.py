@@ -70,7 +70,9 @@ def show(console: Console) -> None:
     table = Table("24 satellites, without invariants or a trace", "measured", "goal", "met")
     seconds = median(map(episode_s, range(15)))
     met = "yes" if seconds <= 0.2 else "no"
-    table.add_row("CPU time of a new episode and its first second", f"{seconds:.3f} s", "0.2 s", met)
+    table.add_row(
+        "CPU time of a new episode and its first second", f"{seconds:.3f} s", "0.2 s", met
+    )
     for label, keys in (("one guardian", {"guardians": 1}), ("the default guardians", {})):
         rate = steps_per_s(**keys)
         met = "yes" if rate >= 50 else "no"

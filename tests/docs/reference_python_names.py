@@ -59,6 +59,8 @@ SECTIONS = {
             "job_shard": "an item of `job.shards`",
             "job_event": "an item of `job.steps`",
             "arrival": "the `Arrival` that `mesh.next_arrival` returns",
+            "node_state": "the `NodeState` that `mesh.state` returns",
+            "node_link": "an `ObservedLink` of a state's `links`",
         },
     ),
     "A mesh that Python steps": (

@@ -51,6 +51,8 @@ HANDED = {
     "job_shard": "sim.outcomes.outcome:ShardOutcome",
     "job_event": "sim.outcomes.outcome:JobEvent",
     "arrival": "sim.outcomes.outcome:Arrival",
+    "node_state": "sim.outcomes.node_state:NodeState",
+    "node_link": "sim.outcomes.node_state:ObservedLink",
     "run_result": "sim.outcomes.result:RunResult",
     "report": "sim.simulation:NotebookReport",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",

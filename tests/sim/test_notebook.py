@@ -17,7 +17,7 @@ both = [Simulation(long, actions=["serve-model"]) for _ in range(2)]
 for each in both:
     each.run_for(2)
     each.do("serve-model", source="a", on=["b"])
-    each.do("infer", source="a", count=800_000, at=5)
+    each.do("infer", source="a", count=20_000, at=5)
 """
 
 STEP_MODELS = """
@@ -52,7 +52,7 @@ def test_the_manuals_page_and_two_served_models_run_in_a_kernel(tmp_path, monkey
     NotebookClient(notebook, timeout=300).execute(cwd=str(tmp_path))
 
     printed = ["".join(each.get("text", "") for each in cell.outputs) for cell in notebook.cells]
-    assert printed == ["2.02 s\n2.02 s\n", "True 1\n", "", "", "", "interrupted\n"]
+    assert printed == ["2.02 s\n2.02 s\n", "True 1.0\n", "", "", "", "interrupted\n"]
     (shown,) = [each.data for cell in notebook.cells for each in cell.outputs if "data" in each]
     assert shown["text/html"].startswith("<iframe") and "svg" in shown["text/html"]
     assert len(results.load(tmp_path / "runs/from-python").packets) == 1

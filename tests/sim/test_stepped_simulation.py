@@ -118,7 +118,9 @@ def test_a_served_model_leaves_the_process_as_it_was(tmp_path, monkeypatch, capf
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("calls", "actions"), [(JOBS, []), (MODELS, ["infer"])], ids=["job", "model"])
+@pytest.mark.parametrize(
+    ("calls", "actions"), [(JOBS, []), (MODELS, ["infer"])], ids=["job", "model"]
+)
 def test_closing_or_dropping_a_mesh_frees_its_nodes_and_its_thread(calls, actions):
     threads = set(threading.enumerate())
     meshes = [Simulation(PAIR, actions=actions) for _ in range(2)]
@@ -157,6 +159,14 @@ def test_a_saved_folder_repeats_computed_and_refused_calls(tmp_path, capsys):
     assert ">SendFrame" in capsys.readouterr().out
     with Simulation(PAIR, 2) as other, pytest.raises(InputError, match="give another folder"):
         other.save(tmp_path)
+
+
+def test_a_run_of_packets_alone_is_repeated_with_whole_nodes(tmp_path):
+    with Simulation(PAIR) as mesh:
+        mesh.send("a", "b")
+        result = mesh.finish()
+        assert result.mode == "full"
+        assert hash_of_run(mesh.save(tmp_path, report=False) / "repeat.toml") == result.trace_hash
 
 
 @pytest.mark.parametrize("lengths", [[1, 1, 1], [Fraction(1)]])
