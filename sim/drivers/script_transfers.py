@@ -111,6 +111,8 @@ class ScriptTransfers:
         if reason := runner.why_no_flows():
             limit = f"letters carry from 1 to {LANE_BYTES_MAX:,}"
             raise ScenarioError(f"cannot transfer {size:,} bytes: {limit}, and {reason}")
+        if not all(isinstance(end, str) and end for end in ends):
+            raise ScenarioError(f"cannot transfer: give two names of nodes, not {ends!r}")
         if lifetime_ns <= 0:
             raise ScenarioError("cannot transfer: `lifetime` must be longer than 0 s")
         source, destination = (select_nodes(runner.setting.selectable, end, "")[0] for end in ends)

@@ -180,3 +180,9 @@ def test_a_workflow_of_gigabytes_moves_as_flows_by_default(tmp_path: Path):
     assert (outcome.mode, outcome.jobs[0].status) == ("flows", "completed")
     assert outcome.counters["flow_bytes"] > 4.9 * GB
     assert outcome.counters["events"] < 2_000
+
+
+@pytest.mark.parametrize("end", [None, [], ""])
+def test_a_large_transfer_needs_the_names_of_its_ends(end: Any):
+    with pytest.raises(ScenarioError, match="two names of nodes"):
+        arrival_s(cables("ab"), end, GB)
