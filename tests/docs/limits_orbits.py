@@ -188,6 +188,12 @@ CONSTELLATIONS = (
     Limit("size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"),
     Limit("calls that a saved `Simulation` can repeat", "sim.drivers.call_script:CALLS_MAX"),
     Limit("scenarios whose plans are kept for episodes", "sim.simulation:TOPOLOGIES_MAX"),
+    Limit(
+        "size of a transfer in a script",
+        "sim.drivers.script_transfers:TRANSFER_BYTES_MAX",
+        "bytes",
+        "bad-scenario",
+    ),
     Limit("runs in a sweep (settings times seeds)", "sim.sweep:TRIALS_MAX", "", "bad-scenario"),
     Limit("fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"),
     Limit(
