@@ -94,8 +94,7 @@ class BlockingMesh:
             nodes: NodeMesh = stepper.call(partial(NodeMesh, scenario, topology, seed, mode))
             if nodes.users:
                 stepper.on_close.callback(nodes.users.world.close)
-            nodes.world.trace.is_hashed = trace
-            self._open: SteppedRun | None = SteppedRun(scenario, topology, nodes, stepper)
+            self._open: SteppedRun | None = SteppedRun(scenario, topology, nodes, stepper, trace)
         except BaseException:
             self._release()
             raise
@@ -132,7 +131,7 @@ class SteppedRun(ScenarioRunner):
     """The runner of a `BlockingMesh`, which also remembers the calls and whether they may go on."""
 
     def __init__(
-        self, scenario: Scenario, topology: Topology, nodes: NodeMesh, stepper: Stepper
+        self, scenario: Scenario, topology: Topology, nodes: NodeMesh, stepper: Stepper, trace: bool
     ) -> None:
         super().__init__(scenario, topology, nodes, stepper.on_progress)
         self.stepper = stepper
@@ -144,6 +143,7 @@ class SteppedRun(ScenarioRunner):
         self.failure = ""
         """The exception that has left the nodes in the middle of an event, or "" if none has."""
         self._world = nodes.world
+        self._world.trace.is_hashed = trace
         self._unprepared = tuple(
             group for group in _PREPARED if not may_do(scenario, topology.folder, *group)
         )

@@ -186,8 +186,8 @@ CONSTELLATIONS = (
         "unreadable-file",
     ),
     Limit("size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"),
-    Limit("calls that a saved `Simulation` can repeat", "sim.drivers.call_script:CALLS_MAX"),
-    Limit("scenarios whose plans are kept for episodes", "sim.simulation:TOPOLOGIES_MAX"),
+    Limit("calls that a saved `Simulation` can repeat", "sim.drivers:CALLS_MAX"),
+    Limit("scenarios whose plans are kept for episodes", "sim:TOPOLOGIES_MAX"),
     Limit(
         "size of a transfer in a script",
         "sim.drivers.script_transfers:TRANSFER_BYTES_MAX",
