@@ -190,7 +190,7 @@ CONSTELLATIONS = (
     Limit("scenarios whose plans are kept for episodes", "sim:TOPOLOGIES_MAX"),
     Limit(
         "size of a transfer in a script",
-        "sim.drivers.script_transfers:TRANSFER_BYTES_MAX",
+        "sim.drivers:TRANSFER_BYTES_MAX",
         "bytes",
         "bad-scenario",
     ),
