@@ -11,9 +11,18 @@ from meshd.core.refusals import refusal
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.tasks import task_group
+from meshd.network.streams.connection import BULK_SEGMENT_BYTES
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, ProtocolError
-from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY, MESSAGE_BYTES_MAX, SERVE, ServeMessage
+from protocols.serve import (
+    HEARTBEAT,
+    HEARTBEAT_REPLY,
+    MESSAGE_BYTES_MAX,
+    SERVE,
+    CacheRows,
+    ServeMessage,
+    Step,
+)
 from protocols.stream import Target
 from protocols.types import NodeId
 
@@ -50,7 +59,10 @@ class ModelMessenger:
             return
         if stream.connection.unsent_bytes > UNSENT_BYTES_MAX:
             return stream.reset(MeshError("streams-full", "the send buffer is full"))
-        stream.write(delimited(SERVE.encode(message)))
+        data = delimited(SERVE.encode(message))
+        # Heartbeats that queued behind a prompt's hidden states would make their stage seem dead.
+        is_bulk = isinstance(message, Step | CacheRows) and len(data) > BULK_SEGMENT_BYTES
+        stream.write(data, is_bulk=is_bulk)
 
     def send_heartbeat(self, node: NodeId) -> None:
         """Send a heartbeat to a node as a datagram, which bypasses the stream's queued messages.

@@ -120,9 +120,9 @@ class MeshStream:
         self._changed = trio.lowlevel.ParkingLot()
         self._timer = trio.CancelScope()
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: bytes, *, is_bulk: bool = False) -> None:
         """Queue bytes for sending without blocking. Unlike `send_all`, this has no backpressure."""
-        self.connection.write(data)
+        self.connection.write(data, is_bulk=is_bulk)
         self.flush()
 
     async def send_all(self, data: bytes) -> None:
@@ -214,11 +214,12 @@ class MeshStream:
         """Send the segments that are due, rearm the timer, and wake all waiting tasks.
 
         Large segments are sent at bulk priority while more data is waiting to be sent, so that a
-        big transfer does not delay interactive traffic.
+        big transfer does not delay interactive traffic. So are those that were written as bulk.
         """
         connection = self.connection
         for segment in connection.poll(real_now()) if self.error is None else ():
-            is_bulk = connection.unsent_bytes > 0 and len(segment.data) > SMALL_BYTES
+            can_yield = connection.unsent_bytes > 0 or segment.offset < connection.bulk_until
+            is_bulk = can_yield and len(segment.data) > SMALL_BYTES
             self._streams.send(self.node, segment, is_bulk=is_bulk)
         if connection.target is None:
             self._early_datagrams.clear()

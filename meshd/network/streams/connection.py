@@ -57,6 +57,9 @@ FLIGHT_MIN_BYTES = 2 * SEGMENT_BYTES_MAX
 FLIGHT_FIRST_BYTES = 8 * SEGMENT_BYTES_MAX
 """Initial congestion window of a stream."""
 
+BULK_SEGMENT_BYTES = SEGMENT_BYTES_MAX // 4
+"""Segment size of data that is written as bulk. One holds up a link of 1 Mb/s for 0.26 s."""
+
 SEGMENTS_MAX = 1_024
 """Maximum number of unacknowledged segments at a sender, and of out-of-order ones at a receiver."""
 
@@ -157,6 +160,8 @@ class Connection:
         self._is_finishing = self._is_fin_sent = False
         self._flight: deque[_Sent] = deque()
         self._offset = 0
+        self.bulk_until = 0
+        """The stream offset just after the latest data that was written as bulk."""
         self._limit = WINDOW_BYTES
         self._rtt = RttEstimator()
         self._retransmit_at: Instant = 0
@@ -172,10 +177,16 @@ class Connection:
 
     # --- application interface --------------------------------------------------------------------
 
-    def write(self, data: bytes) -> None:
-        """Append bytes to the send buffer, which has no size limit of its own."""
+    def write(self, data: bytes, *, is_bulk: bool = False) -> None:
+        """Append bytes to the send buffer, which has no size limit of its own.
+
+        Args:
+            is_bulk: Send the buffer in smaller segments, between which other packets can pass.
+        """
         assert not self._is_finishing
         self._unsent += data
+        if is_bulk:
+            self.bulk_until = self._offset + len(self._unsent)
 
     def finish(self) -> None:
         """Close the sending direction (half-close). A FIN follows the data already written."""
@@ -295,7 +306,8 @@ class Connection:
         if self.ticket == NO_TICKET:
             return new
         while (self._unsent or self._is_finishing) and not self._is_fin_sent:
-            size = min(len(self._unsent), SEGMENT_BYTES_MAX, self._limit - self._offset)
+            size_max = BULK_SEGMENT_BYTES if self._offset < self.bulk_until else SEGMENT_BYTES_MAX
+            size = min(len(self._unsent), size_max, self._limit - self._offset)
             is_full = self.flight_bytes >= self._rtt.window_bytes
             if is_full or len(self._flight) >= SEGMENTS_MAX or (self._unsent and size <= 0):
                 break
