@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
+from typing import Any
 
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGXCPU, signal.SIGUSR1, signal.SIGUSR2)
 """Signals that ask a run or sweep to shut down.
@@ -13,6 +17,12 @@ ENDING_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGXCPU, signal.SIGUSR1,
 Slurm and PBS send SIGTERM. The others come from a closed terminal, `ulimit -t`, LSF and Grid
 Engine.
 """
+
+RETRY_S = 0.002
+"""Delay before a termination that could not be raised safely is retried."""
+
+_FRAGILE_MODULES = (__name__, "sim.drivers.guest_loop")
+"""The modules whose calls must finish, because a run could not be closed and saved otherwise."""
 
 
 class Terminated(KeyboardInterrupt):
@@ -35,24 +45,80 @@ def heeded_signals() -> list[signal.Signals]:
 def interruptible() -> Iterator[None]:
     """Raise `Terminated` in the block when the first termination signal arrives.
 
-    Later signals are ignored so that cleanup can finish. This has no effect outside the main
-    thread.
+    The exception is deferred while it would corrupt the state of trio. Later signals are
+    ignored so that cleanup can finish. This has no effect outside the main thread.
     """
-    has_come = False
-
-    def on_signal(number: int, frame: object) -> None:
-        nonlocal has_come
-        if not has_come:
-            has_come = True
-            raise Terminated(number)
-
-    is_main = threading.current_thread() is threading.main_thread()
-    before = {number: signal.signal(number, on_signal) for number in heeded_signals() if is_main}
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    termination = _Termination()
+    termination.install()
     try:
         yield
     finally:
-        for number, handler in before.items():
+        termination.uninstall()
+    if termination.is_pending:
+        raise Terminated(termination.number)
+
+
+class _Termination:
+    """Turns the first termination signal into an exception, at an instant at which that is safe."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        """The number of the first signal, or 0 if none has come."""
+        self._is_raised = False
+        self._is_closed = False
+        self._handlers: dict[int, Any] = {}
+        self._unraisable_hook = sys.unraisablehook
+
+    @property
+    def is_pending(self) -> bool:
+        return bool(self.number) and not self._is_raised
+
+    def install(self) -> None:
+        sys.unraisablehook = self._on_unraisable
+        for number in heeded_signals():
+            self._handlers[number] = signal.signal(number, self._on_signal)
+
+    def uninstall(self) -> None:
+        self._is_closed = True
+        if signal.SIGALRM in self._handlers:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+        for number, handler in self._handlers.items():
             signal.signal(number, handler)
+        sys.unraisablehook = self._unraisable_hook
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        self.number = self.number or number
+        if self._is_raised or self._is_closed:
+            return
+        if not _can_interrupt(frame):
+            return self._retry_soon()
+        self._is_raised = True
+        raise Terminated(self.number)
+
+    def _on_unraisable(self, unraisable: sys.UnraisableHookArgs) -> None:
+        """Retry a termination that was raised in a finalizer, whose exceptions Python discards."""
+        if isinstance(unraisable.exc_value, Terminated):
+            self._is_raised = False
+            self._retry_soon()
+        else:
+            self._unraisable_hook(unraisable)
+
+    def _retry_soon(self) -> None:
+        if signal.SIGALRM not in self._handlers:
+            self._handlers[signal.SIGALRM] = signal.signal(signal.SIGALRM, self._on_signal)
+        signal.setitimer(signal.ITIMER_REAL, RETRY_S)
+
+
+def _can_interrupt(frame: FrameType | None) -> bool:
+    """Return whether a signal handler may raise an exception in the frame that it interrupts."""
+    modules = {str(each.f_globals.get("__name__")) for each, _ in traceback.walk_stack(frame)}
+    if not modules.isdisjoint(_FRAGILE_MODULES):
+        return False
+    is_in_trio = any(name.startswith("trio.") for name in modules)
+    return not (is_in_trio and sys.modules["trio"].lowlevel.currently_ki_protected())
 
 
 @contextmanager
