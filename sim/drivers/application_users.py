@@ -7,7 +7,7 @@ check everything that they receive (see `sim.invariants.serving`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -18,7 +18,7 @@ import trio
 from meshd.apps.serving.chat import Chats, Question
 from meshd.apps.serving.frames import stream_frames
 from meshd.apps.serving.gateway import Gateway
-from meshd.apps.serving.logic.generation import SamplingParameters
+from meshd.apps.serving.logic.generation import CHUNK_TOKENS, SamplingParameters
 from meshd.apps.serving.model_names import find_model
 from meshd.apps.serving.schema import FrameAnswer, FramesRequest, ServeRequest
 from meshd.apps.serving.serving import Serving
@@ -34,7 +34,7 @@ from protocols.types import SECOND, Instant
 from sim.drivers.application_world import ApplicationWorld
 from sim.drivers.modelled_executor import ModelledExecutor
 from sim.engine.host import Host
-from sim.engine.modelled_models import modelled_model, output_of, response_to
+from sim.engine.modelled_models import ROW_BYTES, TokenCosts, modelled_model, output_of, response_to
 from sim.engine.random_streams import random_stream
 from sim.history.entries import EndModel, Entry, ReadStream, StartModel, UseModel, WriteStream
 from sim.history.log import HistoryLog
@@ -97,6 +97,7 @@ class ApplicationUsers:
         """The time at which the scenario last ended all faults."""
         self._failures: list[str] = []
         """A description of each action that a daemon has refused."""
+        self._warnings: dict[str, None] = {}
         self.table: dict[type, Callable[[Any], None]] = {
             OpenStream: self._open_stream,
             ServeModel: self._serve,
@@ -125,6 +126,7 @@ class ApplicationUsers:
             streams=tuple(copy(stream) for stream, _ in self._streams),
             requests=tuple(copy(each) for each in self._requests if each.sent_at <= outcome.finish),
             broken=(*outcome.broken, *self._failures),
+            warnings=(*outcome.warnings, *self._warnings),
         )
 
     def controllers_of(self, model: str) -> list[str]:
@@ -283,7 +285,10 @@ class ApplicationUsers:
             return self._failures.append(f"{action.name} was not served: {host.name} is down")
         compute_ns = parse_duration(action.compute)
         weights = action.name + "'" * sum(model.name == action.name for model in self._models)
-        blob = modelled_model(world.seed, weights, compute_ns, action.model_bytes)
+        blob = modelled_model(
+            world.seed, weights, compute_ns, action.model_bytes, _costs_of(action)
+        )
+        self._warnings |= dict.fromkeys(_missing_costs(action))
         cid = host.blobs.put(blob)
         world.inject(host, BlobStored(cid, len(blob)))
         request = ServeRequest(
@@ -333,6 +338,8 @@ class ApplicationUsers:
         world = self.world
         times = (world.now + round(n * SECOND / action.rate_hz) for n in range(action.count))
         requests = [RequestOutcome(action.model, action.source, at) for at in times]
+        for request in requests if action.tokens else ():
+            request.tokens = 0
         self._requests += requests
         client = _Client(world, action, requests, self._models, self._history)
         host = world.host(action.source)
@@ -343,6 +350,28 @@ class ApplicationUsers:
             applications.nursery.start_soon(client.chat, applications.serving.chats)
         else:
             applications.nursery.start_soon(client.send_frames, applications.serving.gateway)
+
+
+def _costs_of(action: ServeModel) -> TokenCosts:
+    if not action.stages:
+        return TokenCosts()
+    return TokenCosts(
+        parse_duration(action.prompt_compute) if action.prompt_compute else -1,
+        (action.stages > 1 and action.hidden_bytes) or ROW_BYTES,
+        action.cache_row_bytes or ROW_BYTES,
+    )
+
+
+def _missing_costs(action: ServeModel) -> Iterator[str]:
+    """Yield a warning for each cost that a language model leaves out, which makes it too fast."""
+    subject = f"`serve-model` of {action.name!r}"
+    if action.stages > 1 and not action.hidden_bytes:
+        yield f"{subject}: a token's hidden state has only {ROW_BYTES} bytes; set hidden_bytes"
+    if action.stages and not action.cache_row_bytes:
+        yield f"{subject}: a token's KV cache has only {ROW_BYTES} bytes; set cache_row_bytes"
+    if action.stages and not action.prompt_compute:
+        cost = f"{CHUNK_TOKENS} tokens of a prompt take as long as a generated one"
+        yield f"{subject}: {cost}; set prompt_compute"
 
 
 class _Client:
@@ -387,6 +416,9 @@ class _Client:
 
         async def emit(piece: object) -> None:
             pieces.append(str(piece))
+            if count := str(piece).count(" "):  # The text of each token ends with a space.
+                request.tokens = (request.tokens or 0) + count
+                request.first_token_at = request.first_token_at or self._world.now
 
         code = SOURCE_DOWN
         use = self._history.invoke(action.source, UseModel(action.model))

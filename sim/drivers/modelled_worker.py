@@ -27,12 +27,18 @@ from sim.engine.modelled_models import (
     compute_ns_of,
     extend_rows,
     output_of,
+    padded,
     text_of,
+    token_costs_of,
     token_of,
+    unpadded,
 )
 
 LOADING_S = 0.5
 """Time that a modelled worker takes to start and load its model."""
+
+COPY_BYTES_MAX = 2 << 20
+"""Maximum size of the KV cache rows in one reply, the same as in a real worker."""
 
 
 @asynccontextmanager
@@ -51,6 +57,7 @@ class _ModelledWorker(ModelWorker):
         self.folder = Path()
         self._host = host
         self._model = model
+        self._costs = token_costs_of(model)
         self._caches: dict[int, bytes] = {}
 
     async def call(self, call: Call, within_s: float = 0.0) -> Reply:
@@ -62,7 +69,8 @@ class _ModelledWorker(ModelWorker):
             case RunStep():
                 return await self._run_step(call)
             case WriteRows():
-                return self._write(call.session, call.position, call.rows)
+                rows = unpadded(call.rows, self._costs.cache_row_bytes)
+                return self._write(call.session, call.position, rows)
             case ForkCache():
                 rows = self._caches[call.source][: call.tokens * ROW_BYTES]
                 return self._write(call.session, 0, rows)
@@ -74,9 +82,12 @@ class _ModelledWorker(ModelWorker):
                 raise AssertionError(f"a modelled worker cannot {call!r}")
         return Reply()
 
-    async def _compute(self) -> Duration:
+    async def _compute(self, tokens: int = 1) -> Duration:
+        """Wait for the time of one frame or step. A step of several tokens is a prefill."""
+        is_prefill = tokens > 1 and self._costs.prompt_ns >= 0
+        work_ns = tokens * self._costs.prompt_ns if is_prefill else compute_ns_of(self._model)
         speed = self._host.speed * self._host.speed_factor
-        compute_ns = round(compute_ns_of(self._model) / speed)
+        compute_ns = round(work_ns / speed)
         await trio.sleep(compute_ns / SECOND)
         return compute_ns
 
@@ -85,14 +96,16 @@ class _ModelledWorker(ModelWorker):
 
     async def _run_step(self, step: RunStep) -> Reply:
         offset = step.position * ROW_BYTES
-        rows = extend_rows(self._caches.get(step.session, b"")[:offset], step.data)
+        inputs = unpadded(step.data, len(step.data) // step.tokens)
+        rows = extend_rows(self._caches.get(step.session, b"")[:offset], inputs)
         self._write(step.session, 0, rows)
         copied = b"" if step.copy_from is None else rows[step.copy_from * ROW_BYTES :]
+        copied = copied[: COPY_BYTES_MAX // self._costs.cache_row_bytes * ROW_BYTES]
         return Reply(
-            compute_ns=await self._compute(),
-            data=rows[offset:],
+            compute_ns=await self._compute(step.tokens),
+            data=padded(rows[offset:], self._costs.hidden_bytes),
             tokens=() if step.sampling is None else (token_of(rows),),
-            rows=copied,
+            rows=padded(copied, self._costs.cache_row_bytes),
             row_count=len(copied) // ROW_BYTES,
         )
 

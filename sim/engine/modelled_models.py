@@ -7,7 +7,9 @@ gives a wrong answer.
 from __future__ import annotations
 
 import hashlib
+import struct
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from protocols.types import Duration
 from sim.engine.random_streams import random_stream
@@ -16,13 +18,50 @@ HEADER_BYTES = 8
 """Size of the computing time, in nanoseconds, at the start of a modelled model."""
 
 ROW_BYTES = 8
-"""Size of one token's id, hidden state and KV cache row in a modelled language model."""
+"""Size of a token's id, and of its hidden state and KV cache row without their padding."""
 
 
-def modelled_model(seed: int, name: str, compute_ns: Duration, size_bytes: int) -> bytes:
+_COSTS_MARK = b"token costs"
+"""The last bytes of a model that states its `TokenCosts`, which precede them."""
+
+_COSTS = struct.Struct(">dII")
+"""The encoding of `TokenCosts`."""
+
+
+class TokenCosts(NamedTuple):
+    """The time and the bytes that one token costs in one stage of a language model."""
+
+    prompt_ns: float = -1
+    """Time for each token of a prompt, or -1 if all steps take the model's computing time."""
+    hidden_bytes: int = ROW_BYTES
+    cache_row_bytes: int = ROW_BYTES
+
+
+def modelled_model(
+    seed: int, name: str, compute_ns: Duration, size_bytes: int, costs: TokenCosts
+) -> bytes:
     """Return the blob of a model that takes `compute_ns` for each request at speed 1."""
     weights = random_stream(seed, "model", name).randbytes(size_bytes)
-    return compute_ns.to_bytes(HEADER_BYTES, "big") + weights[HEADER_BYTES:]
+    trailer = b"" if costs == TokenCosts() else _COSTS.pack(*costs) + _COSTS_MARK
+    return compute_ns.to_bytes(HEADER_BYTES, "big") + weights[HEADER_BYTES:] + trailer
+
+
+def token_costs_of(model: bytes) -> TokenCosts:
+    """Return the costs that a modelled model states, or else the default ones."""
+    if not model.endswith(_COSTS_MARK):
+        return TokenCosts()
+    return TokenCosts(*_COSTS.unpack_from(model, -_COSTS.size - len(_COSTS_MARK)))
+
+
+def padded(rows: bytes, size: int) -> bytes:
+    """Return rows that are each filled up to `size` bytes, as they cross a link."""
+    starts = range(0, len(rows), ROW_BYTES)
+    return b"".join(rows[at : at + ROW_BYTES].ljust(size, b"\0") for at in starts)
+
+
+def unpadded(data: bytes, size: int) -> bytes:
+    """Return the rows that `padded` has filled up to `size` bytes each."""
+    return b"".join(data[at : at + ROW_BYTES] for at in range(0, len(data), size))
 
 
 def compute_ns_of(model: bytes) -> Duration:

@@ -144,6 +144,15 @@ def request_timing(request: RequestOutcome, now: Instant) -> Timing:
     return FAILED if request.code else _timing(request.sent_at, request.ended_at, now)
 
 
+def first_token_timing(request: RequestOutcome, now: Instant) -> Timing | None:
+    """Return the time to a request's first token as it is known at `now`, or None for a frame."""
+    if request.tokens is None:
+        return None
+    if request.code and request.first_token_at is None:
+        return FAILED
+    return _timing(request.sent_at, request.first_token_at, now)
+
+
 def job_timing(job: JobOutcome, now: Instant) -> Timing:
     """Return the time from a job's submission to its completion, as it is known at the time `now`.
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from math import inf, isnan, nan
+from statistics import median
 from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
@@ -15,6 +16,7 @@ from sim.outcomes.durations import (
     PacketTime,
     Percentile,
     Timing,
+    first_token_timing,
     job_timing,
     letter_timing,
     packet_timing,
@@ -78,6 +80,12 @@ TIMES = {
         "time from a request to its answer",
         MILLISECOND,
         lambda outcome: (request_timing(each, outcome.finish) for each in outcome.requests),
+        "requests_failed",
+    ),
+    "first_token_ms": TimedQuantity(
+        "time from a request to a language model to its first token",
+        MILLISECOND,
+        lambda outcome: (first_token_timing(each, outcome.finish) for each in outcome.requests),
         "requests_failed",
     ),
     "job_s": TimedQuantity(
@@ -233,6 +241,11 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: len(f.times("request_ms").unfinished),
     ),
     **_percentiles("request_ms"),
+    **_percentiles("first_token_ms"),
+    "tokens_per_s": (
+        "rate of a response's tokens after its first, median of the complete responses",
+        lambda f: median([rate for r in f.outcome.requests if (rate := r.tokens_per_s)] or [nan]),
+    ),
     "jobs_submitted": ("jobs submitted to a node", lambda f: len(f.outcome.jobs)),
     "jobs_completed": (
         "jobs with every result delivered",

@@ -7,7 +7,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from protocols.forward import CONGESTED
-from protocols.types import Duration, Instant
+from protocols.types import SECOND, Duration, Instant
 from sim.history.entries import Entry
 
 LATENESS_COUNTER = "late_ms_worst"
@@ -152,6 +152,17 @@ class RequestOutcome(msgspec.Struct):
     """Name of the node whose replica answered; "" if none did."""
     code: str = ""
     """The error code with which the request ended; "" if it is waiting or was answered."""
+    tokens: int | None = None
+    """Number of tokens that have arrived from a language model, or None for a frame."""
+    first_token_at: Instant | None = None
+
+    @property
+    def tokens_per_s(self) -> float | None:
+        """The rate of the tokens after the first, or None unless a whole response had several."""
+        if self.code or not (self.tokens and self.first_token_at and self.ended_at):
+            return None
+        took_ns = self.ended_at - self.first_token_at
+        return (self.tokens - 1) * SECOND / took_ns if self.tokens > 1 and took_ns else None
 
 
 class ShardOutcome(msgspec.Struct, frozen=True):

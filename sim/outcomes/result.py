@@ -251,6 +251,10 @@ def _application_rows(result: RunResult) -> list[tuple[str, str]]:
     if got["requests_sent"]:
         rows.append(("requests", _counts(result, "requests", "sent", "answered", "failed")))
         rows.append(("request latency", _spread(result, "request_ms", "ms")))
+    if not math.isnan(got.get("first_token_ms_p50", math.nan)):
+        rows.append(("time to first token", _spread(result, "first_token_ms", "ms")))
+    if not math.isnan(got.get("tokens_per_s", math.nan)):
+        rows.append(("tokens per second", f"{got['tokens_per_s']:.1f}"))
     return rows
 
 

@@ -9,7 +9,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 from protocols.errors import InputError
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
-from sim.outcomes.durations import job_timing, letter_timing, packet_timing, request_timing
+from sim.outcomes.durations import (
+    first_token_timing,
+    job_timing,
+    letter_timing,
+    packet_timing,
+    request_timing,
+)
 from sim.outcomes.outcome import Outcome
 
 SAMPLES = ("at_ns", "after_s", "metric", "subject", "value")
@@ -38,7 +44,10 @@ LETTERS = (
 )
 """Column names of `letters.csv`, which has one row per letter."""
 
-REQUESTS = ("model", "source", "sent_at_ns", "sent_after_s", "request_ms", "ending", "node", "code")
+REQUESTS = (
+    *("model", "source", "sent_at_ns", "sent_after_s", "request_ms", "ending", "node", "code"),
+    *("first_token_ms", "tokens", "tokens_per_s"),
+)
 """Column names of `requests.csv`, which has one row per request to a served model."""
 
 Frame: TypeAlias = Any
@@ -121,7 +130,9 @@ def _requests(outcome: Outcome) -> Rows:
     for each in outcome.requests:
         ending, time_ns = request_timing(each, outcome.finish)
         sent = (each.model, each.source, *_instant(each.sent_at, outcome))
-        yield (*sent, time_ns / MILLISECOND, ending, each.node, each.code)
+        first = first_token_timing(each, outcome.finish)
+        tokens = (first and first.time_ns / MILLISECOND, each.tokens, each.tokens_per_s)
+        yield (*sent, time_ns / MILLISECOND, ending, each.node, each.code, *tokens)
 
 
 def _instant(at: Instant, outcome: Outcome) -> tuple[Instant, float]:

@@ -81,6 +81,7 @@ KEY_METRICS = {
     "requests_failed": "Requests failed",
     "requests_unfinished": "Requests unfinished",
     "request_ms_p50": "Request time, median",
+    "first_token_ms_p50": "Time to first token, median",
     "jobs_completed": "Jobs completed",
     "jobs_failed": "Jobs failed",
     "jobs_unfinished": "Jobs unfinished",

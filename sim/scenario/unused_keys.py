@@ -214,6 +214,16 @@ RULES = (
         "without node.operators, every node may change every site",
     ),
     Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),
+    Rule(
+        "serve-model.prompt_compute serve-model.cache_row_bytes",
+        lambda use: not use.table.stages,
+        "it applies only to a language model, which has `stages`",
+    ),
+    Rule(
+        "serve-model.hidden_bytes",
+        lambda use: use.table.stages < 2,
+        "hidden states are sent only between two or more `stages`",
+    ),
     Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
 )
 """The combinations in which keys have no effect. A key gets the reason of its first rule."""

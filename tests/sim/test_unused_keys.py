@@ -82,6 +82,7 @@ LONDON = {**RING, "stations": ["London"]}
 PINGS = {"count": 1, "at": "1s", "ping": True}
 PUBLISHING = CABLED | {"timeline": [{"do": "publish", "from": "a", "name": "x", "at": "1s"}]}
 SMALL_DISK = {"nodes": "a", "blobs_max_mb": 1}
+MODEL = {"do": "serve-model", "from": "a", "stages": 1}
 CHAT = {"do": "infer", "from": "a", "tokens": 1}
 
 UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
@@ -168,6 +169,11 @@ def test_a_key_with_a_warning_does_not_change_the_run(
         (CABLED | {"node": {"operators": 2}}, "real", ["node.operators"]),
         (CABLED | {"packets": [PINGS, PINGS | {"durable": True}]}, "heap", ["packets[1].durable"]),
         (CABLED | {"timeline": [CHAT | {"window": 2}]}, "heap", ["timeline[0].window"]),
+        (
+            CABLED | {"timeline": [MODEL | {"hidden_bytes": 9}]},
+            "heap",
+            ["timeline[0].hidden_bytes"],
+        ),
         (CABLED | JOB | {"node": {"speed": 2.0}}, "heap", []),
         (CABLED | {"hardware": [{"nodes": "a", "speed": 2.0}]}, "heap", ["hardware[0].speed"]),
         (PUBLISHING | {"hardware": [SMALL_DISK]}, "heap", []),

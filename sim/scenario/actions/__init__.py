@@ -200,7 +200,7 @@ ACTIONS: dict[str, type[Action]] = {
 
 DURATION_FIELDS = (
     *("lasting", "lifetime", "by", "lag", "delay", "every", "down"),
-    *("warning", "compute", "wait", "strict", "idle", "effective"),
+    *("warning", "compute", "prompt_compute", "wait", "strict", "idle", "effective"),
 )
 """The fields of timeline actions whose values are durations."""
 

@@ -245,6 +245,12 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     stages: Annotated[int, Meta(ge=0, le=16)] = 0
     """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
     model_bytes: RandomDataSize = 100_000
+    prompt_compute: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time that a stage takes for each token of a prompt. Without it, any step takes `compute`."""
+    hidden_bytes: Annotated[int, Meta(ge=8, le=1 << 18)] | UnsetType = UNSET
+    """Size of the hidden state that a stage sends to the next for each token; 8 by default."""
+    cache_row_bytes: Annotated[int, Meta(ge=8, le=1 << 21)] | UnsetType = UNSET
+    """Size of one token's KV cache in one stage, which is copied to a standby; 8 by default."""
 
 
 class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
