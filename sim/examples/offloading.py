@@ -5,7 +5,6 @@ Run it with `python -m sim.examples.offloading`. It needs the package `gymnasium
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
@@ -13,6 +12,7 @@ import gymnasium
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.host.adapters.terminal import print_line
 from sim.simulation import Simulation
 
 Floats: TypeAlias = NDArray[np.float64]
@@ -63,7 +63,7 @@ class OffloadingEnv(gymnasium.Env[Floats, np.int64]):
     ) -> tuple[Floats, dict[str, Any]]:
         super().reset(seed=seed)
         self.close()
-        self._mesh = Simulation(SCENARIO, seed=int(self.np_random.integers(2**31)))
+        self._mesh = Simulation(SCENARIO, seed=int(self.np_random.integers(2**31)), trace=False)
         self._mesh.run_for(5)  # The nodes link up and learn of each other.
         self._steps = 0
         return self._next_task(self._mesh), {}
@@ -142,4 +142,4 @@ def train_and_compare() -> dict[str, float]:
 
 if __name__ == "__main__":
     for label, mean_s in train_and_compare().items():
-        sys.stdout.write(f"{label}: {mean_s:.2f} s for a task\n")
+        print_line(f"{label}: {mean_s:.2f} s for a task")
