@@ -53,6 +53,15 @@ def test_a_stage_is_not_given_up_while_hidden_states_fill_its_link() -> None:
     assert 1 < (request.first_token_at - request.sent_at) / (64 * 8192 * 8 * 1e3) < 1.25
 
 
+@pytest.mark.extended
+def test_generated_tokens_do_not_wait_behind_the_input_of_a_job() -> None:
+    job = {"do": "submit", "from": "a", "to": "a", "on": "b", "shards": 1, "guardians": 1}
+    load = job | {"at": "9s", "input_bytes": 60_000_000}
+    costs = COSTS | {"hidden_bytes": 32_768}
+    idle, busy = (compute_metrics(run(costs, 1e8, *each)) for each in ([], [load]))
+    assert busy["tokens_per_s"] > 0.7 * idle["tokens_per_s"]
+
+
 def test_a_standby_gets_cache_rows_of_their_size() -> None:
     def sent_bytes(row_bytes: int) -> float:
         outcome = run({"stages": 1, "replicas": 2, "cache_row_bytes": row_bytes}, 1e9)

@@ -23,7 +23,7 @@ from protocols.serve import (
     ServeMessage,
     Step,
 )
-from protocols.stream import Target
+from protocols.stream import SEGMENT_BYTES_MAX, Target
 from protocols.types import NodeId
 
 UNSENT_BYTES_MAX = 256 << 20
@@ -60,9 +60,7 @@ class ModelMessenger:
         if stream.connection.unsent_bytes > UNSENT_BYTES_MAX:
             return stream.reset(MeshError("streams-full", "the send buffer is full"))
         data = delimited(SERVE.encode(message))
-        # Heartbeats that queued behind a prompt's hidden states would make their stage seem dead.
-        is_bulk = isinstance(message, Step | CacheRows) and len(data) > BULK_SEGMENT_BYTES
-        stream.write(data, is_bulk=is_bulk)
+        stream.write(data, is_bulk=_is_bulk(message, len(data)))
 
     def send_heartbeat(self, node: NodeId) -> None:
         """Send a heartbeat to a node as a datagram, which bypasses the stream's queued messages.
@@ -135,3 +133,14 @@ class ModelMessenger:
             if await stream.receive_datagram() == HEARTBEAT:
                 stream.send_datagram(HEARTBEAT_REPLY, always=True)
             on_heard()
+
+
+def _is_bulk(message: ServeMessage, size: int) -> bool:
+    """Return whether a message of `size` bytes must let heartbeats pass.
+
+    Heartbeats that queued behind a prompt's hidden states would make their stage seem dead. Bulk
+    data waits behind the transfers of files, though, which would slow every generated token.
+    """
+    if isinstance(message, Step) and message.tokens == 1:
+        return size > SEGMENT_BYTES_MAX
+    return isinstance(message, Step | CacheRows) and size > BULK_SEGMENT_BYTES
