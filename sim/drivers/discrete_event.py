@@ -162,7 +162,7 @@ class NodeMesh:
         self.world.run_until(at)
 
     async def run_until_arrival(self, at: Instant) -> None:
-        self.world.run_while(lambda: not self.recorder.arrivals, at)
+        self.world.run_while(lambda: not self.recorder.ends_wait, at)
 
     async def act(self, action: Action) -> str:
         perform = self._table.get(type(action))

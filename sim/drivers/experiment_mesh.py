@@ -160,7 +160,8 @@ class ExperimentMesh(MeshObserver):
                 for later calls. A transfer arrives with its last byte.
 
         Returns:
-            The arrival, or None if the time has passed without one.
+            The arrival, or None if the time has passed without one. It is also None as soon as the
+                transfer or letter `of` has failed, or if an earlier call has returned its arrival.
 
         Raises:
             ScenarioError: If `within` is text that is not a duration, or nothing has the id `of`.

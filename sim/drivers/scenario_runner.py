@@ -105,7 +105,7 @@ class ScenarioRunner:
         """Advance to the instant `at`, performing each scheduled action at its own time.
 
         Args:
-            stops_at_arrival: Return early as soon as the recorder has an arrival.
+            stops_at_arrival: Return early as soon as the recorder's `ends_wait` is true.
 
         Raises:
             ScenarioError: If the run would outlast its contact plan.
@@ -121,11 +121,11 @@ class ScenarioRunner:
     async def _advance(self, at: Instant, stops_at_arrival: bool = False) -> None:
         mesh = self.mesh
         advance = mesh.run_until_arrival if stops_at_arrival else mesh.run_until
-        while not (stops_at_arrival and mesh.recorder.arrivals):
+        while not (stops_at_arrival and mesh.recorder.ends_wait):
             due = self._steps[0].at if self._steps else at
             stop = min(due, self._sample_at, at, self._next_report(at))
             await advance(stop)
-            if stops_at_arrival and mesh.recorder.arrivals:
+            if stops_at_arrival and mesh.recorder.ends_wait:
                 return
             self._reached = max(self._reached, stop)
             self._report_time(min(mesh.now, at))

@@ -67,8 +67,7 @@ class ScriptTransfers:
         """Return the outcome of a transfer so far, or None if no transfer has this id."""
         if not isinstance(name, str) or name not in self._letters:
             return None
-        letters = self._recorder.letters
-        return _joined(name, [letters[PacketId(part)] for part in self._letters[name]])
+        return _joined(name, self._letters_of(name))
 
     async def next_arrival(self, until: Instant, of: str | None) -> Arrival | None:
         """Advance to the next arrival, or to the next with the id `of`, and keep all others."""
@@ -78,6 +77,10 @@ class ScriptTransfers:
             raise UnknownId(
                 f"cannot wait for {of!r}: no transfer, letter, packet or job has that id"
             )
+        letters = self._letters_of(of) if of else []
+        if letters and _is_decided(letters):
+            until = self._runner.mesh.now
+        recorder.await_letters(each.letter for each in letters)
         others: list[Arrival] = []
         try:
             while True:
@@ -91,10 +94,17 @@ class ScriptTransfers:
                         return arrival
                     others.append(arrival)
         finally:
+            recorder.await_letters(())
             if others:
                 others += recorder.arrivals
                 recorder.arrivals.clear()
                 recorder.arrivals.extend(others)
+
+    def _letters_of(self, name: str) -> list[LetterOutcome]:
+        """Return the letters of a transfer, the letter with this id, or none for any other id."""
+        letters = self._recorder.letters
+        parts = self._letters.get(name, [name])
+        return [letters[PacketId(part)] for part in parts if part in letters]
 
     def _with_transfer(self, arrival: Arrival) -> Arrival:
         """Add the id of a transfer to the arrival of its last letter."""
@@ -134,7 +144,7 @@ def _send_flow(mesh: NodeMesh, letter: LetterOutcome, size: int, expires_at: Ins
     new_flow = partial(TransferFlow, world, flows.arcs)
 
     def settle(has_receipt: bool) -> None:
-        letter.state = "ok" if has_receipt else "expired"
+        world.recorder.set_letter_state(letter, "ok" if has_receipt else "expired")
         letter.settled_at = world.now
 
     def on_end(has_arrived: bool) -> None:
@@ -146,9 +156,14 @@ def _send_flow(mesh: NodeMesh, letter: LetterOutcome, size: int, expires_at: Ins
             settle(has_receipt=False)
 
     if ends[0].node is None:
-        letter.state = "source-down"
+        world.recorder.set_letter_state(letter, "source-down")
     else:
         flows.add_transfer(new_flow(ends, size, expires_at, on_end))
+
+
+def _is_decided(parts: list[LetterOutcome]) -> bool:
+    """Return whether a transfer has already arrived or failed, so that waiting is useless."""
+    return any(part.is_lost for part in parts) or all(part.arrived_at is not None for part in parts)
 
 
 def _joined(name: str, parts: list[LetterOutcome]) -> LetterOutcome:

@@ -99,6 +99,11 @@ class LetterOutcome(msgspec.Struct):
     arrived_at: Instant | None = None
     """Time at which the letter became readable at its destination; None until then."""
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the sender has given the letter up, and it has not arrived."""
+        return self.arrived_at is None and self.state not in ("ok", "sending")
+
 
 class Arrival(msgspec.Struct, frozen=True):
     """The arrival of a packet, a letter or a shard's result, to which a script can react."""

@@ -78,7 +78,9 @@ class OutcomeRecorder:
         self.arrivals: deque[Arrival] = deque(maxlen=ARRIVALS_MAX)
         """The arrivals that no script has taken yet, oldest first."""
         self.on_arrival: Callable[[], None] = lambda: None
-        """A callback with which a driver learns that `arrivals` has grown."""
+        """A callback with which a driver learns that `ends_wait` has become true."""
+        self._awaited: frozenset[str] = frozenset()
+        self._has_awaited_failed = False
         self.standing: dict[str, str] = {}
         """The name of the node that collects the results of each standing job, by job name."""
         self.results: list[Arrival] = []
@@ -131,8 +133,25 @@ class OutcomeRecorder:
                 self.kept_letters.add(letter)
             case LetterSettled(letter=letter, code=code) if self.letters[letter].state != "ok":
                 # A delivered letter stays so, even if a restored sender lets its copy expire.
-                self.letters[letter].state = code
+                self.set_letter_state(self.letters[letter], code)
                 self.letters[letter].settled_at = now
+
+    @property
+    def ends_wait(self) -> bool:
+        """Whether a script that waits has an arrival to take, or an awaited letter has failed."""
+        return bool(self.arrivals) or self._has_awaited_failed
+
+    def await_letters(self, letters: Iterable[str]) -> None:
+        """Replace the letters whose failure from now on ends a wait for an arrival."""
+        self._awaited = frozenset(letters)
+        self._has_awaited_failed = False
+
+    def set_letter_state(self, letter: LetterOutcome, state: str) -> None:
+        """Record a letter's final state, and wake the script if it waits for it in vain."""
+        letter.state = state
+        if letter.letter in self._awaited and letter.is_lost:
+            self._has_awaited_failed = True
+            self.on_arrival()
 
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None:
         """Add one hop's queueing and serialisation delay to the packet that a frame carries."""
@@ -243,7 +262,7 @@ class OutcomeRecorder:
     def on_source_down(self, request: Event, origin: NodeId, now: Instant) -> None:
         """Record that a user's letter or job has failed, because its node was not running."""
         if isinstance(request, LetterPosted) and request.letter in self.letters:
-            self.letters[request.letter].state = "source-down"
+            self.set_letter_state(self.letters[request.letter], "source-down")
         if isinstance(request, JobSubmitted):
             log = self.jobs.get(self.job_key(request.job, origin))
             if log is not None:

@@ -141,6 +141,23 @@ def test_a_transfer_that_fails_never_arrives():
         assert [mesh.letter(each).state for each in sent] == ["expired", "expired", "source-down"]
 
 
+@pytest.mark.parametrize("size", [500_000, GB])
+def test_a_wait_ends_when_its_own_transfer_fails(size: int):
+    with Simulation(cables("ab", "bc")) as mesh:
+        mesh.run_until(5)
+        mesh.kill("c")
+        assert mesh.next_arrival(of=mesh.transfer("c", "b", size)) is None
+        assert mesh.now_s == 5
+        good = mesh.transfer("a", "b", size)
+        early, late = (mesh.transfer("b", "c", size, lifetime=each) for each in (2, 4))
+        assert mesh.next_arrival(of=late) is None
+        assert mesh.next_arrival(of=early) is None
+        assert mesh.next_arrival(of=good).transfer == good
+        assert mesh.next_arrival(of=good) is None
+        assert mesh.now == mesh.letter(late).settled_at
+        assert mesh.next_arrival(of=mesh.transfer("a", "b", size))
+
+
 def test_only_the_last_letter_of_a_small_transfer_names_it():
     with Simulation(cables("ab")) as mesh:
         sent = mesh.transfer("a", "b", 500_000)
