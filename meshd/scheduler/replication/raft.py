@@ -743,7 +743,9 @@ class RaftNode:
             output.messages.append((source, MemberRemoved(self.job, *state.held)))
             return
         is_repeat = not request.trial and (term, source) == (state.term, state.voice)
-        granted = (term > state.term or is_repeat) and is_current and not self._hears_leader(now)
+        # A node that got this one's vote, and asks for votes again, has not become the leader.
+        has_leader = source != state.voice and self._hears_leader(now)
+        granted = (term > state.term or is_repeat) and is_current and not has_leader
         if granted and not request.trial:
             self._follow(source, term, now)
             self._persist(output)

@@ -208,6 +208,14 @@ def test_a_pre_vote_changes_neither_term_nor_vote() -> None:
     assert (a.raft.hard_state.term, a.raft.hard_state.voice) == (2, "b")
 
 
+def test_a_presumed_leader_that_asks_for_votes_is_no_leader() -> None:
+    """Its requests would otherwise excuse its silence for ever, and nobody could be elected."""
+    a = Member()
+    request = RequestVote(JOB, 3, *HELD, trial=True)
+    assert [reply.granted for reply in sent(a.receive("c", request), VoteReply)] == [False]
+    assert [reply.granted for reply in sent(a.receive("b", request), VoteReply)] == [True]
+
+
 def test_a_late_pre_vote_is_no_vote() -> None:
     """Dissertation, section 9.6. A member may grant its pre-vote to several candidates."""
     a = candidate()
