@@ -386,8 +386,9 @@ class LinkLayer:
             self._on_link_down(host, incarnation, link, "silent")
 
     def _on_silence(self, host: Host, incarnation: int, link: Link) -> None:
-        if host.incarnation == incarnation and not self._medium.is_connected(*link.ends):
-            self._on_link_down(host, incarnation, link, "silent")
+        """Time a link out. Its other end follows, even if the partition heals in between."""
+        if not self._medium.is_connected(*link.ends):
+            self._close_as_silent(host, incarnation, link)
 
     def _close_other_end(self, host: Host, link: Link) -> None:
         now = self._simulator.now
