@@ -20,7 +20,7 @@ from meshd.scheduler.standing.origin_rows import (
 )
 from meshd.scheduler.standing.tasks import DAMAGES_MAX
 from protocols.jobspec import JobSpec
-from protocols.types import Cid, NodeId
+from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.engine.modelled_shards import FILTER, expected_file_output
@@ -55,6 +55,8 @@ class StandingOutcomes(Invariant):
         """The programs of the versions that an origin's disk has lost, and may number again."""
         self._bare: set[tuple[NodeId, Cid]] = set()
         """The blobs of results that a backup lists, and that their origin had deleted since."""
+        self._made: defaultdict[JobId, set[Cid]] = defaultdict(set)
+        """The results that each task has had, including wrong ones from a faulty node."""
 
     def after_event(self, host: Host, step: Step) -> None:
         self._hosts[host.id] = host
@@ -66,8 +68,13 @@ class StandingOutcomes(Invariant):
                 self._programs[host.id, name][order.version] = order.spec
             case FilePublished():
                 _check_taken(host, step.event, step)
-        for row in step.effects if host.running.standing.jobs else ():
-            if type(row) is Persist and row.value and row.key.startswith(COLLECTED_ROW):
+        for row in step.effects:
+            if type(row) is not Persist or not row.value:
+                continue
+            if row.key.startswith(TASK_ROW):
+                outcome = msgpack.decode(row.value, type=TaskRow).outcome
+                self._made[outcome.task].update(outcome.cids)
+            elif row.key.startswith(COLLECTED_ROW) and host.running.standing.jobs:
                 self._check_code(host, msgpack.decode(row.value, type=CollectedResult))
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
@@ -103,7 +110,7 @@ class StandingOutcomes(Invariant):
         """
         file = result.outcome.input
         specs = self._programs[origin.id, result.job].values()
-        outputs = {
+        outputs = self._made[result.outcome.task] | {
             expected_file_output(spec, file, is_urgent=urgent)
             for spec in specs
             for urgent in (False, True)
