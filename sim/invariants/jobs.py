@@ -23,6 +23,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.holder.shard_runner import Lease
+from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,
@@ -119,8 +120,11 @@ class JobDurability(Invariant):
         epoch = self._shard(host, job, shard).epoch
         key = (host.index, job, shard)
         last, offers = self._offered_at.get(key, (0, 0))
+        # A standing job's task that a backup has brought back runs again under the same id.
+        is_restored_task = is_task(job) and "jobs" in host.waived
+        is_restored = is_restored_task or (host.index, job) in self._restored
         risen = (epoch >= last and epoch > offers) or waive(
-            self.reached, Waiver.RESTORED_JOB, (host.index, job) in self._restored
+            self.reached, Waiver.RESTORED_JOB, is_restored
         )
         require(risen, "every offer has a new, persisted lease epoch", job, shard, epoch)
         self._offered_at[key] = (epoch, offers + 1)
