@@ -168,7 +168,7 @@ class LeaseSafety(Invariant):
         scheduler = host.running.scheduler
         if auctions := scheduler.coordinator.broker.auctions:
             self.reached["nodes were asked when they could start"] += auctions
-        self._taken[host.id].update(scheduler.runner.held)
+        self._taken[host.id].update(scheduler.runner.held, scheduler.runner.handed_back)
         seen = self._seen[host.index]
         for name in step.work.dropped:  # The job has a new leader, or has been forgotten.
             seen.pop(name, None)

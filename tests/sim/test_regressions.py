@@ -328,6 +328,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         "loss-report-behind-failed-commit",
         "link-state-lost-at-the-end",
         "pass-with-unequal-clocks",
+        pytest.param("lease-displaced-as-it-is-accepted", marks=pytest.mark.extended),
         pytest.param("task-repeated-after-a-rollback", marks=pytest.mark.extended),
         pytest.param("damaged-wrong-result", marks=pytest.mark.extended),
         pytest.param("link-that-times-out-at-one-end", marks=pytest.mark.extended),

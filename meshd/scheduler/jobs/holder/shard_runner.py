@@ -9,7 +9,7 @@ informs the coordinators. Worker processes are controlled through the effects `R
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from operator import attrgetter, itemgetter
 
@@ -58,6 +58,7 @@ from meshd.scheduler.jobs.timing import BATCH_NS, earliest
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
@@ -153,6 +154,8 @@ class ShardRunner:
         self._receipts = receipts
         self._health = health or LocalHealth()
         self._messenger = JobMessenger(me, PacketLabel.SHARD_RUNNER, pace)
+        self.handed_back: deque[Lease] = deque(maxlen=QUEUE_MAX)
+        """The latest leases that were returned, perhaps within the event that accepted them."""
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
@@ -754,6 +757,7 @@ class ShardRunner:
     def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
         """Stop and discard a shard, and decline it so that its coordinator counts no failure."""
         decline = Decline(*lease, code, until)
+        self.handed_back.append(lease)
         scheduler = self.held[lease].scheduler
         return [*self._drop(lease, now), self._messenger.send(scheduler, decline, now)]
 
