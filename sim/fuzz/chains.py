@@ -60,6 +60,10 @@ class ChainScenario:
         if rng.random() < 0.2:
             job = replace(job, shards=2, gather=True, checkpoint_s=1.0, on=self._names[1])
             timeline = self._crash_in_last_stage(job)
+        elif rng.random() < 0.5:
+            # An isolated coordinator that is also the sink delivers what it cannot commit.
+            job = replace(job, sink=job.source, guardians=3, publish_copies=UNSET)
+            timeline = self._isolated_coordinator(job)
         else:
             timeline = rng.choice((self._isolated_coordinator, self._absent_sink_and_maker))(job)
         return self._scenario(name, [job], timeline)
@@ -183,7 +187,7 @@ class ChainScenario:
         healed_s = cut_s + rng.uniform(15, 35)
         actions = [self._fault("isolate one", job.source, cut_s, healed_s)]
         if rng.random() < 0.6:
-            paused = rng.choice(self._names[1:])
+            paused = rng.choice(self._names[1:3])
             actions.append(self._fault("pause", paused, healed_s - 1, healed_s + 4))
         return actions
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import ShardRow
 from meshd.scheduler.placement import slots
@@ -12,7 +13,7 @@ from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule
 from protocols.files import OutputsSettled
 from protocols.job import Decline
-from tests.mutants.registry import mutant
+from tests.mutants.registry import mutant, together_with
 from tests.mutants.seed_kinds import CHAINS, CLUSTERS
 
 
@@ -68,6 +69,7 @@ def listing_of_another_run(original):
     return lambda self, stored: original(self, replace(stored, maker=None))
 
 
+@together_with(OutputDisposal, "on_discard", lambda self, source, request: [])
 @mutant(
     "a deposed coordinator settles a publication from its uncommitted rows",
     Publications,
