@@ -15,7 +15,17 @@ from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
-from sim.scenario.actions import Cut, MapCalls, Remove, Revoke, Serve, Slow, StopModel
+from sim.scenario.actions import (
+    Cut,
+    MapCalls,
+    Outage,
+    Pause,
+    Remove,
+    Revoke,
+    Serve,
+    Slow,
+    StopModel,
+)
 from sim.scenario.schema import Scenario
 
 
@@ -64,6 +74,10 @@ def _may_reorder_letters(scenario: Scenario) -> bool:
     return is_lossy and any(flow.stream for flow in scenario.letters)
 
 
+def _pauses_after_isolation(scenario: Scenario) -> bool:
+    return len(scenario.jobs) == 1 and list(map(type, scenario.timeline)) == [Outage, Pause]
+
+
 def _slows_nodes(scenario: Scenario) -> bool:
     return Slow in map(type, scenario.timeline)
 
@@ -77,6 +91,7 @@ FLEETS = SeedKind(passes=True)
 LOSSY_STREAMS = SeedKind(has=_may_reorder_letters)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)
+PAUSED_SUCCESSORS = SeedKind(first=CHAIN_SEEDS.start, has=_pauses_after_isolation)
 REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)

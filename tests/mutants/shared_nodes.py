@@ -14,7 +14,7 @@ from meshd.scheduler.placement.slots import SlotSchedule
 from protocols.files import OutputsSettled
 from protocols.job import Decline
 from tests.mutants.registry import mutant, together_with
-from tests.mutants.seed_kinds import CHAINS, CLUSTERS
+from tests.mutants.seed_kinds import CHAINS, CLUSTERS, PAUSED_SUCCESSORS
 
 
 @mutant("a wide shard takes only one slot", SlotSchedule, "occupied_by", among=CLUSTERS)
@@ -74,7 +74,7 @@ def listing_of_another_run(original):
     "a deposed coordinator settles a publication from its uncommitted rows",
     Publications,
     "_committed_view",
-    among=CHAINS,
+    among=PAUSED_SUCCESSORS,
 )
 def uncommitted_rows_answer(original):
     return lambda self, job: self._scheduler.find(job)
