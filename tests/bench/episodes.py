@@ -65,16 +65,12 @@ def resident_mb(episodes: int) -> list[float]:
 
 
 def show(console: Console) -> None:
-    """Print the cost of episodes and steps beside their goals."""
+    """Print the cost of episodes and steps."""
     steps_per_s(5)  # This loads the kernels and predicts the contacts.
-    table = Table("24 satellites, without invariants or a trace", "measured", "goal", "met")
+    table = Table("24 satellites, without invariants or a trace", "measured")
     seconds = median(map(episode_s, range(15)))
-    met = "yes" if seconds <= 0.2 else "no"
-    table.add_row(
-        "CPU time of a new episode and its first second", f"{seconds:.3f} s", "0.2 s", met
-    )
+    table.add_row("CPU time of a new episode and its first second", f"{seconds:.3f} s")
     for label, keys in (("one guardian", {"guardians": 1}), ("the default guardians", {})):
         rate = steps_per_s(**keys)
-        met = "yes" if rate >= 50 else "no"
-        table.add_row(f"steps a second, with {label}", f"{rate:.0f}", "50", met)
+        table.add_row(f"steps a second, with {label}", f"{rate:.0f}")
     console.print(table)
