@@ -40,9 +40,9 @@ def test_tokens_take_their_computing_time_and_that_of_their_hidden_states() -> N
     assert not outcomes[0].warnings and outcomes[0].requests[0].tokens == 11
     fast, thin, slow = map(compute_metrics, outcomes)
     hidden_ms = 8192 * 8 / 2e3
-    first = "first_token_ms_p50"
-    assert slow[first] - fast[first] == pytest.approx(2 * 64 * 2, rel=0.01)
-    assert thin[first] - fast[first] == pytest.approx(64 * hidden_ms, rel=0.05)
+    for first in (f"first_token_ms_{rank}" for rank in ("p50", "p90", "p99", "worst")):
+        assert slow[first] - fast[first] == pytest.approx(2 * 64 * 2, rel=0.01)
+        assert thin[first] - fast[first] == pytest.approx(64 * hidden_ms, rel=0.05)
     assert 1e3 / fast["tokens_per_s"] == pytest.approx(2 * 20 + 4, rel=0.01)
     assert 1e3 / thin["tokens_per_s"] == pytest.approx(2 * 20 + 4 + hidden_ms, rel=0.1)
 

@@ -21,6 +21,9 @@ POWER_METRICS = {"energy_wh", "battery_wh", "charge_share_least", "temperature_c
 WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_")}
 """The metrics that need a workflow's file. `test_workflow_replay.py` works them out by hand."""
 
+TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
+"""The metrics of a language model. `test_token_costs.py` works them out by hand."""
+
 
 class Case(NamedTuple):
     scenario: str
@@ -303,7 +306,7 @@ def test_metrics_have_the_values_worked_out_by_hand(name):
 
 def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
-    assert checked | POWER_METRICS | WORKFLOW_METRICS == set(METRICS)
+    assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS == set(METRICS)
 
 
 @pytest.mark.long
