@@ -298,6 +298,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The data does not match its content id.",
             "Fetch the blob again, from another node.",
         ),
+        "size-changed": (
+            "A blob does not have the size that its listing or its source has given.",
+            "Nothing is needed if the shard runs again. Otherwise, check that node's disk.",
+        ),
         "bad-range": (
             "The offset is beyond the end of the blob.",
             "Use an offset no greater than the blob's size.",

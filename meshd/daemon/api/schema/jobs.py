@@ -660,6 +660,8 @@ class JobPlan(msgspec.Struct):
     """The predicted traffic of the runs that can be placed."""
     reused: list[int] = []
     """The shards that would not run because of `reuse`. They are not in `shards`."""
+    warnings: list[str] = []
+    """Warnings about the job's inputs. `meshd job plan` fills them in, and the daemon does not."""
 
 
 # --- services -------------------------------------------------------------------------------------
