@@ -93,3 +93,8 @@ def next_attempt(
         for index, shard in zip((*range(view.size), *earlier.copies), rows, strict=True)
     ]
     return row, shards
+
+
+def shard_folder(job: JobId, row: JobRow, shard: int) -> str:
+    """Return the name under which every attempt at a publishing job publishes a shard's files."""
+    return f"{row.spec.publish}/{row.retry_of or job}/shard-{shard:04d}"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.attempts import attempt_ids, first_id
+from meshd.scheduler.jobs.attempts import attempt_ids, shard_folder
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.shard_keys import ShardKeys
 from meshd.scheduler.jobs.states import CachedRun, JobRow, JobStatus, JobView, Phase
@@ -86,5 +86,5 @@ def _unrecorded_run(view: JobView, shard: int, keys: ShardKeys) -> CachedRun | N
         return None
     if row.out_files is None and spec.work(spec.shards[shard]).kind != "onnx":
         return None  # The run may have left other files, which are unknown.
-    folder = f"{spec.publish}/{first_id(view)}/shard-{shard:04d}" if spec.publish else ""
+    folder = shard_folder(view.job, view.row, shard) if spec.publish else ""
     return CachedRun(key, read_receipt(row.receipt).output, row.out_files, view.sink, 1, folder)

@@ -8,6 +8,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from meshd.core import BlobPushed, Effect
+from meshd.scheduler.jobs.attempts import shard_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
@@ -151,7 +152,7 @@ def published_name(job: ActiveJob, number: int) -> str:
     shard = job.shard_of(number)
     if not job.row.spec.publish or job.consumers[shard]:
         return ""
-    return f"{job.row.spec.publish}/{job.row.retry_of or job.name}/shard-{shard:04d}"
+    return shard_folder(job.name, job.row, shard)
 
 
 def options_of(
