@@ -197,7 +197,7 @@ CONSTELLATIONS = (
     Limit("runs in a sweep (settings times seeds)", "sim.sweep:TRIALS_MAX", "", "bad-scenario"),
     Limit("fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"),
     Limit(
-        "size of a script's transfer",
+        "size of a script's transfer that moves as letters",
         "meshd.network.letters:LANE_BYTES_MAX",
         "bytes",
         "bad-scenario",
