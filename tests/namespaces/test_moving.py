@@ -78,3 +78,23 @@ def test_a_dialled_laptop_moves_and_is_later_started_elsewhere(listen: str, tmp_
         assert ("no longer has /ip4/10.77.0.3/" in again.err) == listen.startswith("10.")
         until(lambda: reaches(laptop, "box"), 20)
         assert meshd("send", "box", "here", "--lifetime", "2m", home=laptop).code == 0
+
+
+def test_nodes_link_over_link_local_addresses_with_a_zone(tmp_path: Path) -> None:
+    network, homes = Network(2), [tmp_path / "near", tmp_path / "far"]
+    listen = ["[fe80::1%eth0]:4001", "/ip6zone/eth0/ip6/fe80::2/tcp/4001"]
+    with ExitStack() as stack:
+        stack.callback(network.remove)
+        network.make()
+        for host, home in enumerate(homes):
+            ip = f"fe80::{host + 1}/64"
+            run(*network.inside(host), "ip", "addr", "add", ip, "dev", "eth0", "nodad")
+            up(home, "--name", home.name, "--listen", listen[host], **{NETWORK: network.name(host)})
+            stack.callback(meshd, "down", home=home)
+        address = address_of(homes[0])
+        assert address.startswith("/ip6zone/eth0/ip6/fe80::1/tcp/4001/p2p/")
+        refused = meshd("connect", address.replace("eth0", "eth9"), home=homes[1])
+        assert refused.code != 0
+        assert "this machine has no interface eth9" in refused.err
+        assert meshd("connect", address, home=homes[1]).code == 0
+        until(lambda: reaches(homes[0], "far"), 20)

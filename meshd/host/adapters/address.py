@@ -33,6 +33,14 @@ A peer id is the identity multihash (code 0, 36 bytes) of the protobuf PublicKey
 _CID_PREFIX = bytes.fromhex("0172")
 """The bytes that start a peer id written as a CID: version 1 and the codec libp2p-key."""
 
+_CID_BYTES = len(_CID_PREFIX + _ED25519_PREFIX) + 32
+
+_PROTOCOLS = frozenset(("ip4", "ip6", "ip6zone", "dns", "dns4", "dns6", "tcp", "p2p", "ipfs"))
+"""The protocols that an address may name. `ipfs` is the older name of `p2p`."""
+
+_ZONED = re.compile(r"^/ip6zone/([^/]+)/ip6/([^/]+)")
+"""Pattern for an IPv6 address with a zone, which is the interface of a link-local address."""
+
 _HOST_AND_PORT = re.compile(r"(?:\[([^/]+)\]|([^/:]+)):([0-9]{1,9})(/.*)?")
 """Pattern for the short address forms HOST:PORT and [IPV6]:PORT, with an optional /suffix."""
 
@@ -46,12 +54,30 @@ def node_id_of(public_key: bytes) -> NodeId:
 
 
 def in_base58(text: str) -> NodeId:
-    """Convert a node id from CID form (`bafz...`) to base58 (`12D3...`); leave other text as is."""
+    """Convert a node id from a CID (`bafz...`, `k51...`) to base58; leave other text as is."""
     with suppress(ValueError):
-        raw = base64.b32decode(text[1:], casefold=True)
-        if text.startswith(("b", "B")) and raw.startswith(_CID_PREFIX + _ED25519_PREFIX):
+        raw = _from_multibase(text)
+        if len(raw) == _CID_BYTES and raw.startswith(_CID_PREFIX + _ED25519_PREFIX):
             return NodeId(_to_base58(raw.removeprefix(_CID_PREFIX)))
     return NodeId(text)
+
+
+def _from_multibase(text: str) -> bytes:
+    """Decode text whose first letter names its base, or raise `ValueError`."""
+    digits = text[1:]
+    match text[:1]:
+        case "b" | "B":
+            return base64.b32decode(digits, casefold=True)
+        case "k" | "K" if digits.isascii() and digits.isalnum():
+            number = int(digits, 36)
+            return number.to_bytes((number.bit_length() + 7) // 8, "big")
+        case "f" | "F":
+            return base64.b16decode(digits, casefold=True)
+        case "u":
+            return base64.b64decode(digits + "=" * (-len(digits) % 4), b"-_", validate=True)
+        case "z":
+            return _from_base58(digits) or b""
+    raise ValueError("unknown base")
 
 
 def public_key_of(node: str) -> bytes:
@@ -91,7 +117,7 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
     """
     short = _HOST_AND_PORT.fullmatch(text)
     whole = multiaddr_of(short[1] or short[2], int(short[3])) + (short[4] or "") if short else text
-    parts = whole.split("/")
+    parts = _parts_of(whole)
     if len(parts) < 5 or parts[0]:
         raise _bad(text, "an address is /ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT/p2p/ID")
     kind, host, transport, port = parts[1:5]
@@ -100,11 +126,11 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
         raise _bad(text, f"the transport is {transport!r}; meshd speaks tcp")
     if not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) < 65_536):
         raise _bad(text, f"{port!r} is not a port, 0 to 65535")
-    where = f"/{kind}/{host}/tcp/{int(port)}"
+    where = multiaddr_of(host, int(port)) if kind == "ip6" else f"/{kind}/{host}/tcp/{int(port)}"
     rest = parts[5:]
     if not rest:
         return None, where
-    if len(rest) != 2 or rest[0] != "p2p":
+    if len(rest) != 2 or rest[0] not in ("p2p", "ipfs"):
         raise _bad(text, f"after the port only /p2p/ID may follow, not {'/' + '/'.join(rest)!r}")
     try:
         node = parse_node_id(rest[1])
@@ -132,13 +158,21 @@ def validate_address(text: str) -> tuple[NodeId, str]:
 def multiaddr_of(host: str, port: int) -> str:
     """Return the TCP multiaddr for a port on a host, which is an IP address or a DNS name."""
     kind = "ip6" if ":" in host else "ip4" if host.replace(".", "").isdigit() else "dns"
+    if kind == "ip6" and "%" in host:
+        ip, _, zone = host.partition("%")
+        return f"/ip6zone/{zone}/ip6/{ip}/tcp/{port}"
     return f"/{kind}/{host}/tcp/{port}"
 
 
 def host_and_port(address: str) -> tuple[str, int]:
     """Return the host and the TCP port of a multiaddr that has already been validated."""
-    _, _, host, _, port, *_ = address.split("/")
+    _, _, host, _, port, *_ = _parts_of(address)
     return host, int(port)
+
+
+def _parts_of(address: str) -> list[str]:
+    """Split a multiaddr at its slashes, with a zone joined to its host as sockets take it."""
+    return _ZONED.sub(r"/ip6/\2%\1", address.removesuffix("/")).split("/")
 
 
 def _check_host(text: str, kind: str, host: str) -> None:
@@ -156,7 +190,21 @@ def _check_host(text: str, kind: str, host: str) -> None:
 
 
 def _bad(text: str, why: str) -> InputError:
-    return InputError("bad-address", f"{text!r} is not an address: {why}. Example: {EXAMPLE}")
+    verdict = f"is not an address: {why}"
+    if unsupported := _unsupported_protocols(text):
+        verdict = f"uses {unsupported}, which is not supported: meshd dials plain TCP addresses"
+    return InputError("bad-address", f"{text!r} {verdict}. Example: {EXAMPLE}")
+
+
+def _unsupported_protocols(text: str) -> str:
+    """Return the protocols of a valid multiaddr that meshd lacks, such as "/udp/quic-v1", or ""."""
+    from multiaddr import Multiaddr  # slow to import, and only a refusal needs it
+
+    try:
+        names = [each.name for each in Multiaddr(text.replace("/ipfs/", "/p2p/")).protocols()]
+    except Exception:  # noqa: BLE001 - the library's codecs raise many types
+        return ""
+    return "".join(f"/{name}" for name in dict.fromkeys(names) if name not in _PROTOCOLS)
 
 
 def _to_base58(raw: bytes) -> str:

@@ -6,6 +6,7 @@ import errno
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
+from typing import Any
 
 import psutil
 
@@ -47,13 +48,23 @@ def own_ip(address: str) -> str | None:
         except OSError as error:
             if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 continue
-        return str(where[0])
+        return host_of_socket(where)
     return None
+
+
+def host_of_socket(name: tuple[Any, ...]) -> str:
+    """Return the IP address in a socket's name, with its zone if it has one: "fe80::1%eth0"."""
+    if len(name) < 4 or not name[3]:
+        return str(name[0])
+    try:
+        return f"{name[0]}%{socket.if_indextoname(name[3])}"
+    except OSError:  # The interface has gone.
+        return f"{name[0]}%{name[3]}"
 
 
 def family_of(address: str) -> socket.AddressFamily:
     """Return the address family of a multiaddr: IPv4, IPv6, or unspecified for plain `/dns`."""
-    version = address.split("/")[1][-1]
+    version = address.split("/")[1].removesuffix("zone")[-1]
     return {"4": socket.AF_INET, "6": socket.AF_INET6}.get(version, socket.AF_UNSPEC)
 
 

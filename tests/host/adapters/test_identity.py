@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import multibase
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, generate_private_key
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
@@ -141,6 +142,24 @@ def test_valid_addresses_are_normalized() -> None:
         assert split_address(address) == (None, address)
 
 
+@pytest.mark.parametrize("base", ["base16", "base32", "base36", "base58btc", "base64url"])
+@pytest.mark.parametrize("protocol", ["p2p", "ipfs"])
+def test_a_node_id_may_be_a_cid_in_any_usual_base(base: str, protocol: str) -> None:
+    peer = ID.from_pubkey(create_new_key_pair(b"a" * 32).public_key)
+    cid = multibase.encode(base, b"\x01\x72" + peer.to_bytes()).decode()
+    where = "/ip4/127.0.0.1/tcp/1"
+    assert validate_address(f"{where}/{protocol}/{cid}") == (str(peer), f"{where}/p2p/{peer}")
+    with pytest.raises(InputError, match="is not the id"):
+        validate_address(f"{where}/{protocol}/{cid[:-2]}")
+
+
+@pytest.mark.parametrize(
+    "text", ["[fe80::1%en0]:1", "/ip6/fe80::1%en0/tcp/1", "/ip6zone/en0/ip6/fe80::1/tcp/1/"]
+)
+def test_an_ipv6_zone_is_kept(text: str) -> None:
+    assert split_address(text) == (None, "/ip6zone/en0/ip6/fe80::1/tcp/1")
+
+
 @pytest.mark.parametrize(
     ("text", "code", "message"),
     [
@@ -151,11 +170,16 @@ def test_valid_addresses_are_normalized() -> None:
         ("/ip4/300.0.0.1/tcp/1", "bad-address", "'300.0.0.1' is not an ip4 address"),
         ("/ip6/127.0.0.1/tcp/1", "bad-address", "'127.0.0.1' is not an ip6 address"),
         ("/dns4/-x/tcp/1", "bad-address", "not a DNS name"),
-        ("/unix/x/tcp/1", "bad-address", "begins with 'unix'"),
-        ("/ip4/127.0.0.1/udp/1/quic-v1", "bad-address", "the transport is 'udp'"),
+        ("/unix/x/tcp/1", "bad-address", "uses /unix, which is not supported"),
+        ("/ip5/x/tcp/1", "bad-address", "begins with 'ip5'"),
+        ("/dnsaddr/example.org", "bad-address", "uses /dnsaddr, which is not supported"),
+        ("/ip6zone/eth0/ip4/127.0.0.1/tcp/1", "bad-address", "is not an address"),
+        ("/ip4/127.0.0.1/udp/1/quic-v1", "bad-address", "/udp/quic-v1, which is not supported"),
+        ("/ip4/127.0.0.1/tpc/1", "bad-address", "the transport is 'tpc'"),
         ("/ip4/127.0.0.1/tcp/65536", "bad-address", "'65536' is not a port"),
         ("/ip4/127.0.0.1/tcp/-1", "bad-address", "'-1' is not a port"),
-        ("/ip4/127.0.0.1/tcp/1/ws", "bad-address", "after the port only"),
+        ("/ip4/127.0.0.1/tcp/1/ws", "bad-address", "uses /ws, which is not supported"),
+        ("/ip4/127.0.0.1/tcp/1/peer/x", "bad-address", "after the port only"),
         ("/ip4/127.0.0.1/tcp/1/p2p/QmNope", "bad-address", "'QmNope' is not the id"),
         ("/ip4/127.0.0.1/tcp/1", "address-without-id", "add /p2p/ID"),
     ],

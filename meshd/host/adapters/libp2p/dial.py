@@ -22,7 +22,7 @@ from libp2p.transport.exceptions import (
 from multiaddr import Multiaddr
 
 from meshd.host.adapters.address import host_and_port, multiaddr_of, split_address
-from meshd.host.adapters.interfaces import family_of
+from meshd.host.adapters.interfaces import family_of, host_of_socket
 from meshd.host.adapters.libp2p.stream import StreamLost
 from meshd.host.adapters.libp2p.yamux_stream import YamuxStream
 from protocols.errors import MeshError
@@ -110,7 +110,7 @@ async def resolve(address: str, within_s: float) -> list[str]:
     except (OSError, UnicodeError, trio.TooSlowError) as error:
         why = getattr(error, "strerror", None) or str(error) or "no answer"
         raise MeshError("unknown-host", f"{address}: cannot resolve {name}: {why}") from None
-    hosts = dict.fromkeys(str(entry[4][0]) for entry in sorted(entries, key=lambda e: e[0]))
+    hosts = dict.fromkeys(host_of_socket(entry[4]) for entry in sorted(entries, key=lambda e: e[0]))
     return [multiaddr_of(ip, port) + (f"/p2p/{node}" if node else "") for ip in hosts]
 
 

@@ -19,7 +19,6 @@ from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pa
 from libp2p.custom_types import THandler, TProtocol
 from libp2p.identity.identify import identify
 from libp2p.identity.identify_push.identify_push import ID_PUSH
-from libp2p.io.trio import TrioTCPStream
 from libp2p.network.config import ConnectionConfig, RetryConfig
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
@@ -32,10 +31,12 @@ from libp2p.transport.tcp.tcp import TCP
 from multiaddr import Multiaddr
 
 from meshd.base.distribution import installed_version
-from meshd.host.adapters.address import multiaddr_of
+from meshd.host.adapters.address import host_and_port, multiaddr_of
 from meshd.host.adapters.identity import Identity
+from meshd.host.adapters.interfaces import host_of_socket
 from meshd.host.adapters.libp2p.secure_socket import RECEIVE_BYTES, DirectSocket, NoiseChannel
 from meshd.host.adapters.libp2p.yamux import YamuxSession
+from protocols.errors import MeshError
 
 if TYPE_CHECKING:
     # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
@@ -73,11 +74,16 @@ class BoundedTcp(TCP):
         """The memory into which all sockets are read, one at a time."""
 
     async def dial(self, maddr: Multiaddr) -> IRawConnection:
-        raw = await super().dial(maddr)
-        assert isinstance(raw, RawConnection)
-        assert isinstance(raw.stream, TrioTCPStream)
-        patch(raw, "stream", DirectSocket(raw.stream.stream, self.buffer))
-        return raw
+        """Open a TCP connection. Unlike the library's method, this keeps an IPv6 zone."""
+        host, port = host_and_port(str(maddr))
+        try:
+            stream = await trio.open_tcp_stream(host, port)
+        except OSError as error:
+            if isinstance(error, trio.socket.gaierror) and (zone := host.partition("%")[2]):
+                message = f"this machine has no interface {zone} for that address"
+                raise MeshError("dial-unreachable", message) from error
+            raise OpenConnectionError(f"cannot connect to {maddr}: {error}") from error
+        return RawConnection(DirectSocket(stream, self.buffer), initiator=True)
 
     def create_listener(self, handler_function: THandler) -> IListener:  # type: ignore[override]
         return _Listener(self, handler_function)
@@ -93,9 +99,7 @@ class _Listener(IListener):
 
     async def listen(self, maddr: Multiaddr) -> None:
         assert self.background_nursery is not None
-        family = "ip6" if "ip6" in {protocol.name for protocol in maddr.protocols()} else "ip4"
-        host = maddr.value_for_protocol(family)
-        port = int(maddr.value_for_protocol("tcp") or 0)
+        host, port = host_and_port(str(maddr))
         try:
             self._sockets = await trio.open_tcp_listeners(port, host=host)
         except OSError as error:
@@ -130,7 +134,7 @@ class _Listener(IListener):
 
     def get_addrs(self) -> tuple[Multiaddr, ...]:
         names = (listener.socket.getsockname() for listener in self._sockets)
-        return tuple(Multiaddr(multiaddr_of(*name[:2])) for name in names)
+        return tuple(Multiaddr(multiaddr_of(host_of_socket(name), name[1])) for name in names)
 
 
 def build_host(
