@@ -19,7 +19,8 @@ One daemon is one satellite, gateway or ground station. Each package imports onl
 """
 
 import sys
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec
 
 
 class _OldModules:
@@ -34,4 +35,19 @@ class _OldModules:
         return spec_of_old_module(name)
 
 
+def _refuse_hidden_protocols() -> None:
+    """Raise an `ImportError` with a remedy if a user's module hides our package `protocols`."""
+    spec = find_spec("protocols")
+    if spec is None:
+        return
+    folders = list(spec.submodule_search_locations or ())
+    if PathFinder.find_spec("protocols.jobspec", folders) is None:
+        path = folders[0] if folders else spec.origin
+        raise ImportError(
+            f"{path} hides the package `protocols`, which is a part of meshd. "
+            "Rename it, or move it into a package of your own."
+        )
+
+
+_refuse_hidden_protocols()
 sys.meta_path.append(_OldModules)

@@ -7,7 +7,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from meshd.base.child_python import python_command
 from meshd.cli.output import Json, format_count, print_table
 from meshd.cli.up import await_exit
 from meshd.client.connection import DAEMON_VARIABLE, Client
@@ -191,7 +191,7 @@ def _start(homes: Sequence[Path], slots: int | None) -> None:
         starting: dict[Path, subprocess.Popen[bytes]] = {}
         try:
             for home in homes[first : first + batch]:
-                command = [sys.executable, "-P", "-m", "meshd.cli", "up", *flags]
+                command = python_command("-m", "meshd.cli", "up", *flags)
                 starting[home] = subprocess.Popen(
                     [*command, "--name", home.name, "--home", home],
                     env=environment,

@@ -17,7 +17,7 @@
     for answer in mesh.infer("digits", frames):  # one answer for each frame, in order
         print(answer.node, answer.outputs)
 
-Failed requests raise `protocols.errors.MeshError`, which has a stable `code` and a `message`.
+Failed requests raise `MeshError`, which has a stable `code` and a `message`.
 """
 
 from importlib import import_module
@@ -36,6 +36,7 @@ _MODULES = {
         "WorkerLost",
     ),
     "meshd.host.jobfiles.schema": ("Job", "Placement", "Region", "Stage"),
+    "protocols.errors": ("InputError", "MeshError", "NotFound"),
     "protocols.jobspec": ("Limits",),
 }
 """The public names of this package, by the module that defines them."""
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from meshd.client.aio import AsyncMesh
     from meshd.client.mesh import Letter, Mesh
     from meshd.host.jobfiles.schema import Job, Placement, Region, Stage
+    from protocols.errors import InputError, MeshError, NotFound
     from protocols.jobspec import Limits
 else:
 
@@ -69,10 +71,13 @@ __all__ = [
     "AsyncMesh",
     "BrokenMeshExecutor",
     "CallStopped",
+    "InputError",
     "Job",
     "Letter",
     "Limits",
     "Mesh",
+    "MeshError",
+    "NotFound",
     "Placement",
     "Region",
     "RemoteError",

@@ -7,7 +7,6 @@ and no model is loaded into the daemon's process.
 from __future__ import annotations
 
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -17,6 +16,7 @@ from pathlib import Path
 import msgspec
 import trio
 
+from meshd.base.child_python import python_command
 from meshd.client.connection import CHUNK_BYTES, Client
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject, Request
@@ -83,8 +83,7 @@ async def _meshd_job(
             after the first output is raised by the iterator.
     """
     home = () if client.remote else ("--home", str(client.home.absolute()))
-    # -P keeps the working directory off sys.path, so no uploaded file can be imported.
-    line = [sys.executable, "-P", "-m", "meshd.cli", "job", command, *home, *words]
+    line = python_command("-m", "meshd.cli", "job", command, *home, *words)
     with tempfile.TemporaryFile() as errors:
         process = await trio.lowlevel.open_process(
             line, cwd=folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors

@@ -7,7 +7,6 @@ variables, `config.toml` in the daemon's home, and the defaults.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -17,6 +16,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from meshd.base.child_python import python_command
 from meshd.base.durations import parse_duration
 from meshd.base.intake.documents import (
     DocumentError,
@@ -340,7 +340,7 @@ def load_config(
 
 def up_command(home: Path, flags: Mapping[str, Any]) -> list[str]:
     """Return the command line that runs `meshd up` in a home, with flags given by setting name."""
-    command = [sys.executable, "-P", "-m", "meshd.cli", "up", "--home", str(home)]
+    command = python_command("-m", "meshd.cli", "up", "--home", str(home))
     for key, value in flags.items():
         name = key.replace("_", "-")
         if isinstance(value, bool):

@@ -9,7 +9,6 @@ and frames are delayed by their light time.
 from __future__ import annotations
 
 import os
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
@@ -22,6 +21,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from meshd.base.child_python import python_command
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import HeldClock
 from meshd.host.adapters.processes import usable_cores
@@ -258,7 +258,7 @@ async def _start(name: str, on_notification: NotificationCallback) -> RemoteDaem
     """
     log = tempfile.TemporaryFile()  # noqa: SIM115 - must stay open until the process exits
     process = await trio.lowlevel.open_process(
-        [sys.executable, "-m", "sim.drivers.daemon_process"],
+        python_command("-m", "sim.drivers.daemon_process"),
         stdin=PIPE,
         stdout=PIPE,
         stderr=log,

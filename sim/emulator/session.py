@@ -23,6 +23,7 @@ from itertools import permutations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from meshd.base.child_python import python_command
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.emulator.loop import LoopSettings
@@ -138,7 +139,7 @@ def _packet_process() -> Iterator[tuple[MessageChannel, MessageChannel]]:
     descriptors = [each.fileno() for each in theirs]
     with theirs[0], theirs[1]:
         process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "sim.emulator.process", *map(str, descriptors)],
+            python_command("-m", "sim.emulator.process", *map(str, descriptors)),
             pass_fds=descriptors,
             start_new_session=True,  # Ctrl-C reaches only the command, which stops things in order.
         )

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from functools import cache
 
+from meshd.base.child_python import python_command
 from protocols.errors import InputError
 from sim.emulator.addresses import packed_address
 from sim.emulator.namespaces import become_init, leave_host
@@ -38,7 +39,7 @@ def missing_support() -> str | None:
     """
     if sys.platform != "linux":
         return _NOT_LINUX
-    command = [sys.executable, "-P", "-m", __name__]
+    command = python_command("-m", __name__)
     trial = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     return os.fsdecode(trial.stdout + trial.stderr).strip() if trial.returncode else None
 

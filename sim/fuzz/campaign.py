@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import product
 
+from meshd.base.child_python import safe_path
 from sim.fuzz.seed_run import SeedResult, run_seed
 
 SEEDS_PER_TASK = 10
@@ -128,8 +129,9 @@ def _pool(number: int) -> ProcessPoolExecutor:
     before = os.environ.get("PYTHONHASHSEED")
     os.environ["PYTHONHASHSEED"] = str(number + 1)
     try:
-        pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
-        pool.submit(os.getpid).result()
+        with safe_path():
+            pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+            pool.submit(os.getpid).result()
     finally:
         if before is None:
             del os.environ["PYTHONHASHSEED"]

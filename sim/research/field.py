@@ -135,7 +135,8 @@ def _ask(name: str, python: str, question: dict[str, Any]) -> _Answer | str:
     """Run one simulator in a subprocess and return its answer, or the reason why it gave none.
 
     The worker's source is passed with `python -c`. Running it as a file would put this package's
-    directory on `sys.path`, where its modules could shadow those of the simulator.
+    directory on `sys.path`, where its modules could shadow those of the simulator. For the same
+    reason it runs in a folder of its own, as that Python may be too old for the option -P.
     """
     worker = read_user_text(Path(field_worker.__file__))
     with tempfile.TemporaryDirectory() as folder:
@@ -143,7 +144,9 @@ def _ask(name: str, python: str, question: dict[str, Any]) -> _Answer | str:
         program = Path(python).expanduser().absolute() if "/" in python else python
         command = [str(program), "-c", worker, name, folder]
         try:
-            run = subprocess.run(command, capture_output=True, env=os.environ | _ONE_THREAD)
+            run = subprocess.run(
+                command, capture_output=True, env=os.environ | _ONE_THREAD, cwd=folder
+            )
         except OSError as error:
             raise InputError("bad-options", f"cannot run {python}: {error.strerror}") from None
         if run.returncode == field_worker.NOT_INSTALLED:

@@ -24,6 +24,7 @@ from multiprocessing.context import ForkServerContext, SpawnContext
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from meshd.base.child_python import end_safe_path, safe_path
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError
@@ -273,10 +274,11 @@ def _as_inherited() -> Iterator[None]:
     """
     added = [name for name in _THREADS if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
-    resource_tracker.ensure_running()  # starting it later would unblock signals
+    with safe_path():
+        resource_tracker.ensure_running()  # starting it later would unblock signals
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        with undisturbed():
+        with undisturbed(), safe_path():
             yield
     finally:
         for name in added:
@@ -286,6 +288,7 @@ def _as_inherited() -> Iterator[None]:
 
 def _work(pipe: Connection, folder: Path) -> None:
     """Run a worker's main loop: execute tasks from the pipe until told to stop or signalled."""
+    end_safe_path()
     is_ending = False
 
     def on_end(number: int, frame: object) -> None:
@@ -328,10 +331,12 @@ def _carry_out(task: _Task, folder: Path) -> tuple[str, str]:
 def fresh_processes(jobs: int) -> Iterator[ProcessPoolExecutor]:
     """Yield a pool of new worker processes, which are terminated if the block raises."""
     before = multiprocessing.active_children()
-    pool = ProcessPoolExecutor(jobs, _context(), _ignore_interrupts)
+    with safe_path():
+        pool = ProcessPoolExecutor(jobs, _context(), _ignore_interrupts)
     completed = False
     try:
-        yield pool
+        with safe_path():  # The pool starts its workers as tasks are submitted.
+            yield pool
         completed = True
     finally:
         pool.shutdown(wait=completed, cancel_futures=True)

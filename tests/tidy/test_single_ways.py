@@ -63,6 +63,10 @@ WAYS = {
         ("meshd/host/workers/child/onnx_runtime.py", "meshd/apps/serving/models/hub_access.py"),
         "disable_telemetry()",
     ),
+    r"[\[(]\s*sys\.executable,": {"meshd/base/child_python.py": '"-P"'},
+    r"multiprocessing\.(get_context|Process|Pool)\(|ProcessPoolExecutor\(": dict.fromkeys(
+        ("sim/fuzz/campaign.py", "sim/sweep/workers.py"), "with safe_path()"
+    ),
     r'partition\("~"\)': {"meshd/scheduler/jobs/job_ids.py": ""},
     r"\b(V\d|JOBS_3) (not )?in (?!lacking)": dict.fromkeys(  # others ask Directory.supports
         ("protocols/features.py", "meshd/daemon/sky_rules.py"), ""

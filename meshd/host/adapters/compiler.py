@@ -21,6 +21,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from meshd.base.child_python import python_command
 from meshd.base.watchdog import REPORT_S
 from meshd.host.adapters.processes import usable_cores
 from meshd.host.adapters.terminal import print_notice
@@ -168,7 +169,7 @@ def _children(shares: Iterable[Sequence[Callable[[], object]]]) -> Iterator[None
         children = []
         for parts in shares:
             calls = (f"from {p.__module__} import {p.__name__} as part; part()" for p in parts)
-            command = [sys.executable, "-P", "-c", "; ".join((_PRELUDE, *calls))]
+            command = python_command("-c", "; ".join((_PRELUDE, *calls)))
             children.append(
                 stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
             )
@@ -262,7 +263,7 @@ def _start_in_background(package: Path | None, *, is_urgent: bool = False) -> bo
             call = f"import meshd.host.adapters.compiler as c; c._fill({lock}, {argument})"
             code = f"import os; os.nice({0 if is_urgent else _NICENESS}); {_PRELUDE}; {call}"
             child = subprocess.Popen(
-                [sys.executable, "-P", "-c", code],
+                python_command("-c", code),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

@@ -10,6 +10,8 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
+from meshd.base.child_python import python_command
+
 PROBE_S = 120.0
 """Timeout of the subprocess that probes for accelerators."""
 
@@ -43,7 +45,7 @@ def detect_accelerators() -> tuple[str, ...]:
     program = "from meshd.host.workers.child.onnx import *; print('\\n=', *working_accelerators())"
     try:
         answer = subprocess.run(
-            [sys.executable, "-P", "-c", program], capture_output=True, timeout=PROBE_S, check=True
+            python_command("-c", program), capture_output=True, timeout=PROBE_S, check=True
         )
     except (OSError, subprocess.SubprocessError):  # a crashed or hung driver is unusable
         return ()

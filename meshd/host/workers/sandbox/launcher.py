@@ -13,15 +13,16 @@ from pathlib import Path
 
 import msgspec
 
+from meshd.base.child_python import python_command
 from meshd.host.workers.sandbox.confinement import Confinement, confine_self
 
 
 def worker_command(module: str, confinement: Confinement | None, *arguments: str) -> list[str]:
     """Return the command line that runs a module with `arguments`, under a confinement if any."""
     if confinement is None:
-        return [sys.executable, "-P", "-m", module, *arguments]
+        return python_command("-m", module, *arguments)
     described = msgspec.json.encode(confinement).decode()
-    return [sys.executable, "-P", "-m", __name__, module, *arguments, described]
+    return python_command("-m", __name__, module, *arguments, described)
 
 
 def main() -> None:
