@@ -198,6 +198,9 @@ LINKS = (
         "problems with a series in `meshd_node_problem`",
         "meshd.daemon.handlers:PROBLEMS_NAMED_MAX",
     ),
+    Limit("peers with their own traffic counters", "meshd.daemon.handlers:PEERS_NAMED_MAX"),
+    Limit("events with a series in `meshd_told_total`", "meshd.daemon.handlers:EVENTS_NAMED_MAX"),
+    Limit("outcomes of a model with their own counter", "meshd.apps.serving:OUTCOMES_NAMED_MAX"),
 )
 """The rows of the limits page for links and gossip."""
 

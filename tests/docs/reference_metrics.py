@@ -20,7 +20,13 @@ curl --unix-socket ~/.local/share/meshd/api.sock http://meshd/metrics
 ```
 
 Besides the metrics below, the daemon exports the Prometheus client's standard `process_*` metrics
-(memory, CPU time and open files). If a metric has a unit, its name includes that unit."""
+(memory, CPU time and open files). If a metric has a unit, its name includes that unit.
+
+Counters and histograms start at zero with the daemon, and none of their series falls or vanishes
+while it runs. The number of peers, events, models and outcomes with a series of their own is
+[limited](limits.md), and later ones are counted under the label `(other)`. So is traffic with a
+peer whose name is not known. A peer keeps its first label until the daemon restarts. If its name is
+already taken, the label is its name and its id."""
 """The opening text of the metrics page."""
 
 

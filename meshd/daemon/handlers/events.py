@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from typing import Any
 
+from meshd.base.bounded_counts import BoundedCounts
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -34,6 +35,9 @@ from protocols.types import SECOND, Instant, LinkId, NodeId
 
 ROWS_MAX = 1_000
 """Maximum number of recent events that the daemon keeps in memory for `meshd events`."""
+
+EVENTS_NAMED_MAX = 512
+"""Maximum number of event names that are counted separately. Any error code can be one."""
 
 MARKED = ("node-", "link-up", "link-down", "job", "sky-", "model-")
 """Name prefixes of the events shown on the dashboard's timeline.
@@ -85,7 +89,7 @@ class EventLog:
         self._marks: deque[SceneEvent] = deque(maxlen=ROWS_MAX)
         self._marked = 0
         self._ends: dict[LinkId, NodeId] = {}
-        self.counts: Counter[str] = Counter()
+        self.counts = BoundedCounts(EVENTS_NAMED_MAX)
         """Number of events since the daemon started, by event name."""
         self.duplicates: dict[NodeId, Instant] = {}
         """The last time at which two daemons were seen using a node's key, by node id."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from itertools import product
 from typing import get_args
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -19,6 +18,7 @@ from meshd.daemon.api.schema.passes import PassOutcome
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.link_totals import LinkTotals
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.health import GROUPS_MAX, rarest_problems
@@ -28,7 +28,7 @@ from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
-from protocols.types import SECOND, NodeId
+from protocols.types import SECOND
 
 SATELLITES_NAMED_MAX = 20
 """Maximum number of satellites that have a series of their own, to bound a scrape's size."""
@@ -40,7 +40,8 @@ PROBLEMS_NAMED_MAX = 1_000
 class MetricsCollector(Collector):
     """A Prometheus collector that reads the daemon's state at each scrape.
 
-    It keeps no counters of its own, so it costs nothing between scrapes.
+    Between scrapes it only adds up the traffic of links that end. No series of a counter falls or
+    vanishes while the daemon runs.
     """
 
     def __init__(
@@ -56,7 +57,8 @@ class MetricsCollector(Collector):
         self._context = context
         self._open_links = links
         self._events = events
-        self._names = context.names
+        self._traffic = LinkTotals(context.names.name_of)
+        links.on_link_ended = self._traffic.on_link_ended
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -160,24 +162,20 @@ class MetricsCollector(Collector):
         )
         frames = CounterMetricFamily(
             "meshd_link_frames",
-            "Frames transferred on the currently open links to each peer.",
+            "Frames exchanged with each peer, including on links that have ended.",
             labels=("peer", "direction"),
         )
         sizes = CounterMetricFamily(
             "meshd_link_bytes",
-            "Bytes transferred on the currently open links to each peer.",
+            "Bytes exchanged with each peer, including on links that have ended.",
             labels=("peer", "direction"),
         )
-        by_node: dict[NodeId, list[tuple[int, ...]]] = {}
-        for info in self._open_links.peers():  # a peer has two links if both ends have dialled
-            counts = info.frames_in, info.frames_out, info.bytes_in, info.bytes_out
-            by_node.setdefault(info.node, []).append(counts)
-        names = Counter(map(self._names.name_of, by_node))
-        for node, links in by_node.items():
-            name = self._names.name_of(node)
-            peer = name if names[name] == 1 else f"{name} {node}"
-            for column, (family, direction) in enumerate(product((frames, sizes), ("in", "out"))):
-                family.add_metric((peer, direction), sum(link[column] for link in links))
+        for info in self._open_links.peers():
+            self._traffic.update(info)
+        for peer, totals in self._traffic.by_peer.items():
+            for direction in ("in", "out"):
+                frames.add_metric((peer, direction), totals[f"frames_{direction}"])
+                sizes.add_metric((peer, direction), totals[f"bytes_{direction}"])
         yield frames
         yield sizes
 

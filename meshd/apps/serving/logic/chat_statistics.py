@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
+from meshd.base.bounded_counts import BoundedCounts
 from protocols.types import SECOND, Duration
+
+OUTCOMES_NAMED_MAX = 32
+"""Maximum number of a model's outcomes that are counted separately. Replicas choose the codes."""
 
 BUCKETS_S = (0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, float("inf"))
 """Upper bounds of the buckets of each histogram of durations, in seconds."""
@@ -29,7 +33,7 @@ class DurationHistogram:
 class ChatStatistics:
     """The totals for one model since the daemon started. Each choice is one request."""
 
-    outcomes: Counter[str] = field(default_factory=Counter)
+    outcomes: Counter[str] = field(default_factory=lambda: BoundedCounts(OUTCOMES_NAMED_MAX))
     """The number of requests by finish reason, error code or "cancelled"."""
     tokens: Counter[str] = field(default_factory=Counter)
     """The number of "prompt", "cached" and "completion" tokens."""

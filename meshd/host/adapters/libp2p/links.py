@@ -115,6 +115,12 @@ class _Link:
     gracefully: bool
     closed: trio.Event
 
+    def info(self) -> LinkInfo:
+        """Return a snapshot of the link and its traffic."""
+        counts = self.stream.counts
+        traffic = counts.frames_in, counts.frames_out, counts.bytes_in, counts.bytes_out
+        return LinkInfo(self.link, self.node, self.dialled, self.address, self.since, *traffic)
+
 
 class Libp2pLinks:
     """A `LinkPort` that carries a node's links over one libp2p host.
@@ -168,6 +174,8 @@ class Libp2pLinks:
         self._host: IHost | None = None
         self._nursery: trio.Nursery | None = None
         self._links: dict[LinkId, _Link] = {}
+        self.on_link_ended: Callable[[LinkInfo], None] = lambda info: None
+        """A callback that gets the final counts of each link, after its last frame was sent."""
         self._uses = ConnectionUses()
         self._dials = 0
         self._pings = 0
@@ -204,20 +212,7 @@ class Libp2pLinks:
 
     def peers(self) -> tuple[LinkInfo, ...]:
         """Return a snapshot of every open link, oldest first."""
-        return tuple(
-            LinkInfo(
-                entry.link,
-                entry.node,
-                entry.dialled,
-                entry.address,
-                entry.since,
-                entry.stream.counts.frames_in,
-                entry.stream.counts.frames_out,
-                entry.stream.counts.bytes_in,
-                entry.stream.counts.bytes_out,
-            )
-            for entry in self._links.values()
-        )
+        return tuple(entry.info() for entry in self._links.values())
 
     # --- Host -------------------------------------------------------------------------------------
 
@@ -496,6 +491,7 @@ class Libp2pLinks:
                 await entry.stream.ended.wait()
                 self._links.pop(entry.link, None)
                 self._post(LinkDown(entry.link, entry.stream.code or ""))
+            self.on_link_ended(entry.info())
             await self._close_link(entry)
         finally:
             entry.closed.set()
