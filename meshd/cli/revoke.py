@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 import msgspec
 import typer
 
+from meshd.base.names import fold
 from meshd.cli.operator import (
     ID_BYTES_MAX,
     At,
@@ -45,7 +46,7 @@ Which: TypeAlias = Annotated[
     list[str],
     typer.Argument(
         metavar="WHICH",
-        help="Serial number of a certificate, or a node as for `meshd operator sign`, to revoke "
+        help="Serial number of a certificate, or a node's name, site, id or address, to revoke "
         "all of its certificates. Or a token, its id, or a name, to revoke all tokens of that "
         "name. A dash reads it from standard input.",
     ),
@@ -74,6 +75,9 @@ def revoke(
     renewals. If no daemon is running, it is only saved in the operator's folder; run the command
     again later to publish it.
 
+    A node's name is looked up at that daemon. A name that fits several nodes, or both a node and a
+    token, is refused.
+
     The revocation of a token covers the original and all narrowed copies, whichever you give, and
     needs a running daemon. It does not cancel the jobs that were submitted with the token.
 
@@ -84,12 +88,51 @@ def revoke(
     text = " ".join(which).strip()
     if text == "-":
         text = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace").strip()
+    if not (unlisted or names_certificate(text)):
+        text = _find_node(folder_of(operator), text, home) or text
     if not names_certificate(text):
         _revoke_tokens(folder_of(operator), text, unlisted, instant_of(at), home, json)
     elif unlisted:
         raise InputError("usage", "--unlisted takes a token's id, which has 16 hexadecimal digits")
     else:
         _revoke_certificates(folder_of(operator), text, instant_of(at), home, json)
+
+
+def _find_node(folder: Path, text: str, home: Path | None) -> str | None:
+    """Return the id of the operator's node with this name or site, or None if there is none.
+
+    A revocation cannot be undone, so no namesake is preferred. Even a revoked one counts, or
+    repeating the command to publish it would revoke the node's replacement.
+
+    Raises:
+        MeshError: "ambiguous-node" if the text also fits another node or a token, or
+            "unknown-certificate" if it only fits a node that this operator has not signed.
+    """
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.token_book import read_tokens
+
+    certificates = CertificateAuthority.open(folder).book.certificates
+    book = read_tokens(folder)
+    if not text or len(text) > _NAME_CHARS or any(text.lower() == each.id for each in book):
+        return None
+    tokens = [each.id for each in book if each.name == text]
+    try:
+        rows = Client(home).get("/v1/nodes")
+    except MeshError as error:
+        if error.code != "no-daemon" and not tokens:  # Revoking a token reports its own failure.
+            raise
+        rows = []
+    named = {row["node"] for row in rows if fold(row["name"]) == fold(text)}
+    sited = {each.node for each in certificates if each.site and fold(each.site) == fold(text)}
+    nodes = sorted(sited | {each.node for each in certificates if each.node in named})
+    if len(nodes) > 1 or (nodes and tokens):
+        choices = [*(f"node {node}" for node in nodes), *(f"token {token}" for token in tokens)]
+        message = f"{text!r} is ambiguous, so nothing was revoked"
+        raise InputError("ambiguous-node", f"{message}; give an id: {_abridged(choices)}")
+    if named and not (nodes or tokens):
+        message = f"the node {text} has no certificate from the operator in {folder}"
+        raise NotFound("unknown-certificate", f"{message}; give its operator with --operator")
+    return nodes[0] if nodes else None
 
 
 def _revoke_certificates(
@@ -191,8 +234,9 @@ def _find_tokens(authority: CertificateAuthority, text: str, unlisted: bool) -> 
         return [IssuedToken(text.lower())]
     raise NotFound(
         "unknown-token",
-        f"no token or certificate {text!r}; meshd operator show lists them. To revoke a token that "
-        "is not listed, give the token itself, or its id with --unlisted",
+        f"no token or certificate {text!r}; meshd operator show lists them. A node's name works "
+        "only while the daemon at --home runs and lists it. To revoke a token that is not listed, "
+        "give the token itself, or its id with --unlisted",
     )
 
 

@@ -1,0 +1,59 @@
+"""Tests that `meshd operator revoke` takes a node's name or site, and never guesses."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from meshd.cli.revoke import revoke
+from meshd.client.connection import Client
+from meshd.host.adapters.certificate_authority import CertificateAuthority
+from meshd.host.adapters.token_book import IssuedToken, record_tokens
+from protocols.errors import MeshError
+from tests.cli.conftest import meshd
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def acme(tmp_path: Path) -> Path:
+    return CertificateAuthority.init(tmp_path / "acme", "acme", ("ONE-*",)).folder
+
+
+def sign(acme: Path, home: str, *flags: str) -> str:
+    node = meshd("id", home=acme.parent / home).out.split()[0]
+    out = str(acme.parent / home / "node.cert")
+    assert meshd("operator", "sign", node, *flags, "--out", out, "--operator", str(acme)).code == 0
+    return node
+
+
+def revoked(acme: Path) -> list[str]:
+    return [each.node for each in CertificateAuthority.open(acme).book.certificates if each.revoked]
+
+
+def refusal(acme: Path, name: str) -> str:
+    with pytest.raises(MeshError) as refused:
+        revoke([name], acme, home=acme.parent / "nobody")
+    return refused.value.code
+
+
+def test_a_site_needs_no_daemon_and_a_second_run_spares_the_replacement(acme: Path) -> None:
+    old = sign(acme, "old", "--site", "ONE-1")
+    revoke(["one-1"], acme, home=acme.parent / "nobody")
+    sign(acme, "new", "--site", "ONE-1")
+    assert refusal(acme, "one-1") == "ambiguous-node"
+    assert revoked(acme) == [old]
+
+
+def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypatch) -> None:
+    names = ("bob", "twin", "twin", "alice")
+    nodes = {sign(acme, str(number)): name for number, name in enumerate(names)} | {"x": "foreign"}
+    rows = [{"node": node, "name": name, "reachable": True} for node, name in nodes.items()]
+    monkeypatch.setattr(Client, "get", lambda *_: rows)
+    record_tokens(acme, [IssuedToken("a" * 16, "alice")])
+    assert refusal(acme, "twin") == refusal(acme, "alice") == "ambiguous-node"
+    assert refusal(acme, "foreign") == "unknown-certificate"
+    assert refusal(acme, "bo") == "unknown-token"
+    revoke(["Bob"], acme, home=acme.parent / "nobody")
+    assert [nodes[node] for node in revoked(acme)] == ["bob"]
