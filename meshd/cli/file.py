@@ -116,6 +116,8 @@ def _seen(holder: dict[str, Any]) -> str:
     if age_s is None:
         return "in part"
     age = "now" if age_s < 1 else f"{format_duration(age_s)} ago"
+    if holder.get("left"):
+        return f"{age} (left)"
     return f"{age} (gone)" if holder["gone"] else age
 
 

@@ -204,7 +204,7 @@ def _print_published(job: str, files: list[dict[str, Any]]) -> None:
 
 def _describe_holders(file: dict[str, Any]) -> str:
     if file["state"] == "lost":
-        return "lost: every holder is gone"
+        return "lost: no holder is in the mesh"
     return ", ".join(file["holder_names"]) or str(file["state"])
 
 

@@ -85,6 +85,7 @@ def held_file_finder(client: Client) -> HeldFileFinder:
 def _matched(found: dict[str, Any]) -> list[MatchedFile]:
     """Return the files of a `FileList` record."""
     gone = {node["node"] for node in found["nodes"] if node["gone"]}
+    left = {node["node"] for node in found["nodes"] if node.get("left")}
     return [
         MatchedFile(
             name=file["name"],
@@ -95,6 +96,7 @@ def _matched(found: dict[str, Any]) -> list[MatchedFile]:
             copy=file.get("copy"),
             published_at=file.get("published_at", ""),
             is_gone=file["node"] in gone,
+            has_left=file["node"] in left,
         )
         for file in found["files"]
     ]

@@ -181,6 +181,8 @@ class VerdictChanged:
 
     node: NodeId
     verdict: Literal["alive", "suspect", "gone"]
+    has_left: bool = False
+    """Whether a node that counts as gone has shut down cleanly or retired, rather than failed."""
 
 
 @dataclass(frozen=True, slots=True)

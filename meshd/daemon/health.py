@@ -31,9 +31,9 @@ SUBJECTS = {
 """The start of the message for each code whose report only names what is affected."""
 
 _MAKE_ROOM = (
-    "let standing jobs remove their files (--remove-files), delete results that you have saved "
-    "(meshd job rm), or set a retention (--files-max-age, --results-max-age); meshd disk on the "
-    "node shows what uses the space"
+    "let standing jobs remove their files (--remove-files), delete published files (meshd file rm) "
+    "or results that you have saved (meshd job rm), or set a retention (--files-max-age, "
+    "--results-max-age); meshd disk on the node shows what uses the space"
 )
 """Advice for a node that lacks room in its blob store."""
 

@@ -32,6 +32,8 @@ class Directory:
         self.tags = TagDirectory(me)
         self.verdicts: dict[NodeId, str] = {}
         """The verdict, "suspect" or "gone", on each node that is not considered alive."""
+        self.left: set[NodeId] = set()
+        """The nodes that count as gone because they have left. Only messages tell them apart."""
         self.grew_at: Instant = 0
         """The time at which the router last added a member that was not known before."""
         self._sites = SiteDirectory(self.members)
@@ -64,6 +66,13 @@ class Directory:
         member = self.unlisted.pop(node, None)
         if member is not None:
             self._sites.remove(member)
+
+    def set_left(self, node: NodeId, *, has_left: bool) -> None:
+        """Record whether a node has shut down cleanly or retired."""
+        if has_left:
+            self.left.add(node)
+        else:
+            self.left.discard(node)
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -130,6 +139,10 @@ class Directory:
     def is_gone(self, node: NodeId) -> bool:
         """Return whether a node has been declared dead or has left the mesh."""
         return self.verdicts.get(node) == "gone"
+
+    def describe_absence(self, node: NodeId) -> str:
+        """Return "has left" or "is gone" for an absent node, in agreement with `meshd nodes`."""
+        return "has left" if node in self.left else "is gone"
 
 
 class LatticeDirectory(Directory):

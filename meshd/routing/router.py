@@ -237,7 +237,8 @@ class Router(ABC):
                 return self._links_reported(author, state)
             case StatementAccepted(author=author, body=PassReport() as report):
                 return self._passes_reported(author, report, now)
-            case VerdictChanged(node=node, verdict=verdict):
+            case VerdictChanged(node=node, verdict=verdict, has_left=has_left):
+                self.directory.set_left(node, has_left=has_left)
                 return self._verdict_changed(node, verdict)
             case LinkReady() | LinkLost():
                 return self._link_changed(event, now)

@@ -57,10 +57,20 @@ def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> Pa
     if asked.outputs_of or not (pattern := asked.published):
         return PatternInputs()
     lists = _lists(hosts, asked.source, now)
+    home = next(host.node for host in hosts if host.name == asked.source)
     listed = [
-        MatchedFile(f.name, f.cid, f.size, host.id, host.name, f.copy, format_time(f.date), is_gone)
+        MatchedFile(
+            f.name,
+            f.cid,
+            f.size,
+            host.id,
+            host.name,
+            f.copy,
+            format_time(f.date),
+            is_gone=lists[host.id].is_gone,
+            has_left=home is not None and host.id in home.router.directory.left,
+        )
         for host in hosts
-        for is_gone in [lists[host.id].is_gone]
         for f in lists[host.id].files
         if matches(pattern, f.name)
     ]

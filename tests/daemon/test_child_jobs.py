@@ -102,6 +102,7 @@ async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
         shown = await call(client.get, f"/v1/jobs/{job}")
         assert [shard["failed"] for shard in shown["shard_list"]] == [n == 3 for n in range(5)]
         assert shown["counts"]["delivered"] == 4
+        assert shown["shard_list"][3]["holder"] and shown["shard_list"][3]["wall_ms"] > 0
 
         with pytest.raises(MeshError, match="more than 10,000 only without"):
             await call(client.post, "/v1/jobs", spec=echoes(10_001) | {"live_output": True})

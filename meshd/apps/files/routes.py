@@ -168,6 +168,7 @@ class FilesApi(Application):
             as_of=format_time(as_of) if as_of else None,
             age_s=round(max(0, now - as_of) / SECOND, 1) if as_of else None,
             gone=known.is_gone,
+            left=known.is_gone and node in self._context.node.router.directory.left,
         )
 
     def watched(self) -> list[WatchedFolder]:

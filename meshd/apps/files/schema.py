@@ -43,6 +43,8 @@ class FileHolder(msgspec.Struct):
     """Time since `as_of`; null if no list has arrived yet."""
     gone: bool
     """Whether the node has been declared dead, has left the mesh, or has no valid certificate."""
+    left: bool = False
+    """Whether `gone` is true because the node has shut down cleanly or retired."""
 
 
 class FileList(msgspec.Struct):

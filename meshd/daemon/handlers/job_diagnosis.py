@@ -20,14 +20,20 @@ _HAND_BACKS = {
 
 
 def diagnose_job(
-    view: JobView, sink: str = "", *, is_gone: bool = False, is_queued: bool = False
+    view: JobView,
+    sink: str = "",
+    *,
+    is_gone: bool = False,
+    has_left: bool = False,
+    is_queued: bool = False,
 ) -> str:
     """Return a message that explains why a job failed or is stalled, or "" if there is none.
 
     Args:
         view: The job's current state.
         sink: The name of the job's sink.
-        is_gone: Whether that node is suspected or declared dead.
+        is_gone: Whether that node is suspected, is declared dead or has left.
+        has_left: Whether it has left.
         is_queued: Whether the job's unplaced shards only wait for their turn, which is no stall.
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
@@ -44,7 +50,7 @@ def diagnose_job(
     if shard := _differing(view):
         return f"shard {shard[0]} gave a different output in each of its {shard[1]} runs"
     if (is_gone or view.sink_failover_at) and view.row.status is JobStatus.RUNNING:
-        trouble = "is gone" if is_gone else "does not answer"
+        trouble = "has left" if has_left else "is gone" if is_gone else "does not answer"
         by = f" by {format_time(view.sink_failover_at)}" if view.sink_failover_at else ""
         fallback = f"unless it returns{by}, they will go to the job's coordinator"
         return f"{sink}, which should receive the results, {trouble}; {fallback}"
@@ -79,7 +85,7 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
         if row.code == "blob-missing" and shard.input and shard.input in row.message:
             return f"{file} is no longer on {node}: it was removed or replaced, or was damaged"
         if directory.is_gone(shard.held_by) and row.code in ("", "holder-gone", *INPUT_ERRORS):
-            return f"{file} is only on {node}, which is gone"
+            return f"{file} is only on {node}, which {directory.describe_absence(shard.held_by)}"
         if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
             return f"{file} could not be fetched from {node}"
     return ""
@@ -89,7 +95,8 @@ def describe_room(node: str, code: str) -> str:
     """Name the room that a job lacks on a node, as a phrase that follows "waits for"."""
     if code == "store-failed":
         return f"the store of {node} to work again [{code}]; check that node's disk"
-    return f"room in the store of {node} [{code}]; free some there, as with `meshd job rm`"
+    advice = "free some there, as with `meshd job rm` or `meshd file rm`"
+    return f"room in the store of {node} [{code}]; {advice}"
 
 
 def describe_hand_back(history: SetbackHistory, directory: Directory) -> str:

@@ -157,6 +157,7 @@ def _missing_outputs(view: JobView, directory: Directory) -> Iterator[str]:
         for cid, file in following.taken_outputs(view.row, index):
             node = directory.name_of(file.holder)
             if directory.is_gone(file.holder):
-                yield f"the output {file.name} is on {node}, which is gone"
+                absence = directory.describe_absence(file.holder)
+                yield f"the output {file.name} is on {node}, which {absence}"
             elif row.code == "blob-missing" and cid in row.message:
                 yield f"the output {file.name} is no longer on {node}"

@@ -141,7 +141,10 @@ def _check_living_candidates(context: DaemonContext, view: JobView) -> None:
     knows_all = not context.node.roll_calls or view.row.spec.placement.nodes
     if nodes and knows_all and all(census.is_lost(node, context.clock.now()) for node in nodes):
         example = context.names.name_of(nodes[0])
-        message = f"every node that may run {given_id(view)} is gone, such as {example}"
+        absences = " or ".join(
+            sorted({*map(context.node.router.directory.describe_absence, nodes)})
+        )
+        message = f"every node that may run {given_id(view)} {absences}, such as {example}"
         advice = "retry when one is back, or submit the job with another placement"
         raise MeshError("no-candidates", f"{message}; {advice}")
 

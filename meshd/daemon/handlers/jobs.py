@@ -475,6 +475,7 @@ class JobsApi(JobResults):
             view,
             sink,
             is_gone=view.sink in directory.suspects,
+            has_left=view.sink in directory.left,
             is_queued=queued is not None and queued.reason is WaitReason.TURN,
         )
 
@@ -551,13 +552,15 @@ class JobsApi(JobResults):
         row = shard.row
         job = self._scheduler.coordinator.store.jobs.get(view.job)
         directory = self._context.node.router.directory
+        failed_run = None if row.phase is Phase.DELIVERED else row.failed_run
+        holder = failed_run.node if failed_run else row.holder
         return ShardStatus(
             shard=shard.shard,
             copy=shard.index != shard.shard,
             stage=spec.stage_name(spec.shards[shard.shard]),
             phase=row.phase.value,
-            holder=row.holder,
-            holder_name=self._name(row.holder),
+            holder=holder,
+            holder_name=self._name(holder),
             epoch=row.epoch,
             replaced=row.replaced,
             resumed_ms=row.resumed_ns / MILLISECOND,
@@ -565,7 +568,7 @@ class JobsApi(JobResults):
             failures=row.failures,
             code=row.code,
             message=row.message,
-            wall_ms=round(row.wall_ns / MILLISECOND, 3),
+            wall_ms=round((failed_run or row).wall_ns / MILLISECOND, 3),
             output=row.output,
             input=names[shard.shard] or None if shard.shard < len(names) else None,
             source=source_name(view.row, shard.shard) or None,

@@ -46,6 +46,8 @@ class MatchedFile(NamedTuple):
     """Whether the node has been declared dead, has left, or has no valid certificate."""
     source: str = ""
     """The source name of an output, which `check_pattern` fills in if it is known."""
+    has_left: bool = False
+    """Whether the node counts as gone because it has shut down cleanly or retired."""
 
 
 def jobs_of(names: Iterable[str]) -> list[str]:
@@ -90,7 +92,8 @@ def check_pattern(
     warnings = []
     if needed:
         names = some_names(sorted({file.node_name for file in needed}))
-        message = f"files that match {pattern!r} are on nodes that are gone: {names}"
+        absences = sorted({"have left" if file.has_left else "are gone" for file in needed})
+        message = f"files that match {pattern!r} are on nodes that {' or '.join(absences)}: {names}"
         if not files or (nodes and not partial):
             raise MeshError("holder-gone", message)
         warnings.append(f"{message}; the job leaves them out")
@@ -161,10 +164,11 @@ def _refuse_lost(
     unlisted = (each for lacks in missing.values() for each in lacks if each.state == "lost")
     if file := next((file for file in gone if file.copy), None):
         name = file.name
-        message = f"the output {name} is only on {file.node_name}, which is gone"
+        absence = "has left" if file.has_left else "is gone"
+        message = f"the output {name} is only on {file.node_name}, which {absence}"
     elif output := next(unlisted, None):
         name = output.name
-        message = f"the output {name} was made on {output.maker}, which is gone"
+        message = f"the output {name} was made on {output.maker}, which is no longer in the mesh"
     else:
         return
     # Without the job's record, no later output can be recognised as a replacement.

@@ -477,7 +477,9 @@ class Membership:
             self._verdicts[node] = verdict
         self._schedule_review(now)
         # Routing and scheduling treat a node that has left like one that was declared dead.
-        changed = VerdictChanged(node, "gone" if verdict == "left" else verdict or "alive")
+        changed = VerdictChanged(
+            node, "gone" if verdict == "left" else verdict or "alive", has_left=verdict == "left"
+        )
         return [changed, Note(_CODES[verdict], {"node": node})]
 
     def _new_verdict(self, node: NodeId, now: Instant) -> Verdict | None:

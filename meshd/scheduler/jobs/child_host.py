@@ -259,7 +259,11 @@ class ChildHost:
         for shard, row in enumerate(rows if job.has_ended else ()):
             if row.failures >= job.row.spec.failures_max and row.phase is not Phase.DELIVERED:
                 message = abridged(row.message)
-                child.outcomes.append(ShardOutcome(shard, None, None, None, 0, row.code, message))
+                node = row.failed_run.node if row.failed_run else None
+                wall_ns = row.failed_run.wall_ns if row.failed_run else 0
+                child.outcomes.append(
+                    ShardOutcome(shard, None, None, node, wall_ns, row.code, message)
+                )
 
 
 def _end_code(job: ActiveJob) -> str:

@@ -149,7 +149,12 @@ def failed_rows(job: LedJob, shards: Iterable[int]) -> dict[str, bytes]:
     rows = {}
     for shard in shards:
         row = job.shards[shard]
-        failed = ShardRow(failures=row.failures, code=row.code, message=abridged(row.message))
+        failed = ShardRow(
+            failures=row.failures,
+            code=row.code,
+            message=abridged(row.message),
+            failed_run=row.failed_run,
+        )
         rows[f"{FAILED_KEY}{shard}"] = msgspec.msgpack.encode(failed)
     return rows
 
@@ -303,7 +308,9 @@ def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardR
         if match := _FAILED.fullmatch(key):
             failed = shard_rows.decode(rows[key])
             reason = {"failures": failed.failures, "code": failed.code, "message": failed.message}
-            known.setdefault(int(match[1]), replace(waiting, **reason))
+            known.setdefault(
+                int(match[1]), replace(waiting, **reason, failed_run=failed.failed_run)
+            )
     return [known.get(index, waiting) for index in range(count)]
 
 

@@ -217,6 +217,13 @@ class CachedRun(msgspec.Struct, frozen=True, array_like=True):
     """The name under which the files that `output` lists were published, or "" for no listing."""
 
 
+class FailedRun(msgspec.Struct, frozen=True, array_like=True):
+    """The node on which a run of a shard has failed, and the time for which it had run."""
+
+    node: Node_
+    wall_ns: Nanoseconds
+
+
 class ShardRow(LastFieldOptional, frozen=True):
     """The persistent state of one shard or verification copy, including its lease.
 
@@ -224,7 +231,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 7
+    optional_items = 8
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -262,6 +269,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """The row's latest accepted or reused run. A job without stages or copies needs no record."""
     reused: bool | None = None
     """True if the shard takes the output of `run` and is not run itself, otherwise None."""
+    failed_run: FailedRun | None = None
+    """The run that has used up the shard's retries, or None if there is none or it is unknown."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""

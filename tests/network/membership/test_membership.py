@@ -320,7 +320,7 @@ def test_a_node_that_announces_its_end_has_left_until_it_returns() -> None:
         "it does not speak up for itself"
     )
     effects = other.tell(StatementAccepted(B, suspicion_of(B), T0))
-    assert effects == [VerdictChanged(B, "gone"), Note("node-left", {"node": B})]
+    assert effects == [VerdictChanged(B, "gone", has_left=True), Note("node-left", {"node": B})]
     other.tell(LinkLost(LinkId(1), B, False, "peer-closed"))
     assert published(other.tell(TimerFired(), T0 + MISSED_NS)) == [], "nobody misses it"
     assert other.membership.verdict(B) == "left"

@@ -9,7 +9,7 @@ import pytest
 from meshd.core import JobCancelled
 from meshd.scheduler.jobs.attempts import ATTEMPTS_MAX, attempt_ids
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import FailedRun, JobStatus
 from protocols.jobspec import ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import expected_outputs
@@ -62,6 +62,8 @@ def test_the_next_coordinator_does_not_run_a_shard_that_was_given_up(restarts: b
         world.restart("a")
     assert ended(world, job).row.code == "wall-limit"
     assert offered(world, job).count(0) == runs
+    (node,) = (step.node for _, step in world.recorder.jobs[job].steps if step.what == "given-up")
+    assert world.job(job).rows[0].failed_run == FailedRun(node, 10 * SECOND)
     assert sorted(stored(world, job)) == list(range(1, 21))
     assert (leader(world, job) == "a") == restarts
     attempt = retry(world, job, leader(world, job))

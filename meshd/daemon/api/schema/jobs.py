@@ -332,9 +332,9 @@ class ShardStatus(msgspec.Struct):
     (output computed) or `delivered` (output no longer awaited).
     """
     holder: str | None
-    """Id of the node to which the shard is assigned; null if there is none."""
+    """Id of the node that has the shard, or on which it failed for good; otherwise null."""
     holder_name: str | None
-    """Name of the node to which the shard is assigned; null if there is none."""
+    """Name of the node that has the shard, or on which it failed for good; otherwise null."""
     epoch: int
     """Fencing token of the shard's lease. It increases with each offer, and results from earlier
     epochs are rejected.
@@ -354,7 +354,7 @@ class ShardStatus(msgspec.Struct):
     message: str
     """Human-readable description of the shard's latest failure; otherwise empty."""
     wall_ms: float | None
-    """Wall-clock time of the run that produced the output; 0 until a run has finished."""
+    """Wall-clock time of the run that produced the output or failed for good; otherwise 0."""
     output: str | None
     """Content id of the shard's output; null until it has finished."""
     input: str | None

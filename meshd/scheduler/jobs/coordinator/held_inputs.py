@@ -118,4 +118,5 @@ class HeldInputs:
         assert own.held_by
         holder = self._router.directory.name_of(own.held_by)
         file = names[shard] if names else own.input
-        return f"the input of shard {shard} ({file}) is only on {holder}, which is gone"
+        absence = self._router.directory.describe_absence(own.held_by)
+        return f"the input of shard {shard} ({file}) is only on {holder}, which {absence}"

@@ -138,7 +138,9 @@ class Leases:
             row = replace(row, traffic=total_traffic((row.traffic, finished.traffic)))
             job.put(number, row)
         if finished.code != "ok" or finished.output is None:
-            return self.setbacks.on_failed(job, number, finished.code, finished.message, now)
+            return self.setbacks.on_failed(
+                job, number, finished.code, finished.message, now, finished.wall_ns
+            )
         if row.reused and not _is_recalled_output(row, finished):
             return self.grants.reclaim(job, number, "hash-mismatch", now)
         row = row.to(

@@ -18,9 +18,9 @@ from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
-from meshd.scheduler.jobs.states import IDLE
+from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from protocols import abilities
-from protocols.types import Cid, Instant, NodeId
+from protocols.types import Cid, Duration, Instant, NodeId
 
 STORE_FAILED = "store-failed"
 """The code of a write that has failed for a reason other than room, which may or may not pass."""
@@ -55,9 +55,15 @@ class Setbacks:
         self._damage = damage
 
     def on_failed(
-        self, job: ActiveJob, number: int, code: str, message: str, now: Instant
+        self,
+        job: ActiveJob,
+        number: int,
+        code: str,
+        message: str,
+        now: Instant,
+        wall_ns: Duration = 0,
     ) -> list[Effect]:
-        """Handle a run that has failed, or whose files could not be published."""
+        """Handle a run that has failed after `wall_ns`, or whose files could not be published."""
         if job.is_backup(number):  # Only the failures of the shard's own row count.
             return self._grants.reclaim(job, number, code, now)
         holder = job.shards[number].holder
@@ -68,7 +74,8 @@ class Setbacks:
             cause = Cause.BEYOND_REPAIR if is_fatal else Cause.DAMAGE
         else:
             cause = self._cause_of(job, number, code, message)
-        return self._apply(job, number, Setback(cause, holder, code, now, damaged), message, now)
+        setback = Setback(cause, holder, code, now, damaged)
+        return self._apply(job, number, setback, message, now, wall_ns)
 
     def on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
         """Wait for a sink that has no room for a result, or else run the shard again."""
@@ -98,7 +105,13 @@ class Setbacks:
         return Cause.RUN_FAILED
 
     def _apply(
-        self, job: ActiveJob, number: int, setback: Setback, message: str, now: Instant
+        self,
+        job: ActiveJob,
+        number: int,
+        setback: Setback,
+        message: str,
+        now: Instant,
+        wall_ns: Duration = 0,
     ) -> list[Effect]:
         """Record a setback, charge the row for it, and run the row again if it has a retry left."""
         setback = job.set_back(number, setback)
@@ -109,7 +122,9 @@ class Setbacks:
             job.put(number, job.shards[number].failed(code, message))
             is_spent = job.shards[number].failures >= job.row.spec.failures_max
             if is_spent or charge is Charge.ALL_RETRIES:
-                return [*effects, *self._stop(job, number, now)]
+                row = job.shards[number]
+                ran_ns = row.wall_ns if row.phase is Phase.FINISHED else wall_ns
+                return [*effects, *self._stop(job, number, FailedRun(setback.node, ran_ns), now)]
         return [*effects, *self._grants.reclaim(job, number, code, now)]
 
     def _prepare_rerun(
@@ -148,11 +163,12 @@ class Setbacks:
             message = f"{what} was damaged again and again, last on {node}; check that node's disk"
         return DAMAGED, message
 
-    def _stop(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+    def _stop(self, job: ActiveJob, number: int, run: FailedRun, now: Instant) -> list[Effect]:
         """Give up a row that has failed for the last time, or else fail its job."""
         row = job.shards[number]
         if job.row.spec.keep_going:
-            return self.give_up(job, job.shard_of(number), row.code, row.message, now)
+            return self.give_up(job, job.shard_of(number), row.code, row.message, now, run)
+        job.put(number, replace(row, failed_run=run))
         job.fail(row.code)
         return [self._store.keep_shard(job, number)]
 
@@ -174,11 +190,18 @@ class Setbacks:
         return effects
 
     def give_up(
-        self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
+        self,
+        job: ActiveJob,
+        shard: int,
+        code: str,
+        message: str,
+        now: Instant,
+        run: FailedRun | None = None,
     ) -> list[Effect]:
         """Stop running a shard and all that depend on it, while the rest of the job goes on.
 
-        The shard's own row records the failure, even if a verification copy failed.
+        The shard's own row records the failure, and the `run` that caused it if there is one, even
+        if a verification copy failed.
         """
         holder = job.shards[shard].holder
         effects: list[Effect] = []
@@ -188,7 +211,8 @@ class Setbacks:
                 job.requeue(number)
                 effects += [self._store.keep_shard(job, number)] if number != shard else []
         failures = job.row.spec.failures_max
-        job.put(shard, replace(job.shards[shard], failures=failures, code=code, message=message))
+        row = job.shards[shard]
+        job.put(shard, replace(row, failures=failures, code=code, message=message, failed_run=run))
         effects.append(self._store.keep_shard(job, shard))
         if self._replicator.is_replicated(job.name):
             effects += self._replicator.propose(job.name, failed_rows(job, [shard]), now)

@@ -31,7 +31,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
-from meshd.scheduler.jobs.states import IDLE, Phase
+from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.directory import ZoneDirectory
@@ -310,9 +310,11 @@ class Splitter:
         row = job.shards[shard]
         if outcome.output is None:
             code = outcome.code or "failed"
+            run = FailedRun(outcome.node, outcome.wall_ns) if outcome.node else None
             if job.row.spec.keep_going:
-                return self._leases.setbacks.give_up(job, shard, code, outcome.message, now)
+                return self._leases.setbacks.give_up(job, shard, code, outcome.message, now, run)
             failures = job.row.spec.failures_max
+            row = replace(row, failed_run=run)
             job.put(shard, replace(row, failures=failures, code=code, message=outcome.message))
             job.fail(code)
             return [self._store.keep_shard(job, shard)]
