@@ -5,7 +5,11 @@ from __future__ import annotations
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.apps.serving.logic.chat_statistics import OUTCOMES_NAMED_MAX, ChatStatistics
+from meshd.apps.serving.logic.chat_statistics import (
+    MODELS_NAMED_MAX,
+    OUTCOMES_NAMED_MAX,
+    ChatStatistics,
+)
 from meshd.base.bounded_counts import OVERFLOW_LABEL
 from meshd.core import Note
 from meshd.daemon.api.schema import SendLetterRequest
@@ -106,6 +110,21 @@ async def test_no_counter_falls_while_peers_come_and_go(group: DaemonGroup) -> N
         a.api.events.on_notification(Note(f"code-{number}", {}))
     told = [value for key, value in scraper.scrape().items() if key[0] == "meshd_told_total"]
     assert len(told) == EVENTS_NAMED_MAX + 1 and sum(told) > 2 * EVENTS_NAMED_MAX
+
+
+@pytest.mark.long
+async def test_the_counters_of_a_model_outlive_its_eviction(group: DaemonGroup) -> None:
+    a = await group.up("a")
+    count_request(a, "first")
+    scraper = Scraper(a)
+    scraper.scrape()
+    for number in range(MODELS_NAMED_MAX + 4):
+        count_request(a, f"model-{number}")
+    assert "first" not in a.api.models.serving.chats.models
+    count_request(a, "first")
+    series = scraper.scrape()
+    assert series["meshd_model_requests_total", "first", "stop"] == 2
+    assert series["meshd_model_requests_total", OVERFLOW_LABEL, "stop"] == 5
 
 
 def test_each_byte_counts_once_while_a_name_is_learnt_and_forgotten() -> None:

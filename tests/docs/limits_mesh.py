@@ -200,6 +200,7 @@ LINKS = (
     ),
     Limit("peers with their own traffic counters", "meshd.daemon.handlers:PEERS_NAMED_MAX"),
     Limit("events with a series in `meshd_told_total`", "meshd.daemon.handlers:EVENTS_NAMED_MAX"),
+    Limit("models with their own counters", "meshd.apps.serving:MODELS_NAMED_MAX"),
     Limit("outcomes of a model with their own counter", "meshd.apps.serving:OUTCOMES_NAMED_MAX"),
 )
 """The rows of the limits page for links and gossip."""

@@ -19,7 +19,7 @@ import trio
 
 from meshd.apps.serving.gateway import Gateway, ModelClient, SessionReply
 from meshd.apps.serving.logic.answer_queue import AnswerQueue
-from meshd.apps.serving.logic.chat_statistics import ChatStatistics
+from meshd.apps.serving.logic.chat_statistics import ChatStatistics, statistics_of
 from meshd.apps.serving.logic.choice import Route, replica_nodes, route_of
 from meshd.apps.serving.logic.generation import Generation, SamplingParameters, StopFilter
 from meshd.apps.serving.logic.grammar import OutputRules
@@ -65,7 +65,7 @@ QUEUE_S = 600.0
 """Timeout for a request's wait in the queue."""
 
 REMEMBERED_MODELS_MAX = 256
-"""Maximum number of idle models for which a daemon keeps statistics and prefixes."""
+"""Maximum number of idle models for which a daemon keeps prefixes."""
 
 TEXT_S = 10.0
 """Timeout for one call to the tokenizer worker, including rendering the chat template."""
@@ -216,10 +216,10 @@ class _Tokenizer:
 class ChatModel:
     """This daemon's queue, prefix index and statistics for one language or embedding model."""
 
-    def __init__(self) -> None:
+    def __init__(self, statistics: ChatStatistics) -> None:
         self.queue = AnswerQueue[trio.Event]()
         self.prefixes = PrefixIndex()
-        self.statistics = ChatStatistics()
+        self.statistics = statistics
         self.requests = 0
         """The number of requests that have arrived and not yet ended."""
 
@@ -257,6 +257,8 @@ class Chats:
     def __init__(self, gateway: Gateway) -> None:
         self.models: dict[str, ChatModel] = {}
         """The models that were used here, by name, with the most recently used last."""
+        self.statistics: dict[str, ChatStatistics] = {}
+        """The totals by model. They are never evicted, because counters must not fall."""
         self._gateway = gateway
         self._tokenizers: dict[tuple[ModelClient, Cid], _Tokenizer] = {}
         """The tokenizer of each client. It ends with its client, so models never share one."""
@@ -293,7 +295,7 @@ class Chats:
             model.requests -= 1
 
     def _model(self, name: str) -> ChatModel:
-        model = self.models.pop(name, None) or ChatModel()
+        model = self.models.pop(name, None) or ChatModel(statistics_of(self.statistics, name))
         idle = [other for other, each in self.models.items() if not each.requests]
         if len(idle) >= REMEMBERED_MODELS_MAX:
             del self.models[idle[0]]

@@ -45,12 +45,12 @@ def chat_metrics(chats: Chats) -> Iterator[Metric]:
         labels=("model",),
     )
     for name, model in sorted(chats.models.items()):
-        totals = model.statistics
+        running.add_metric((name,), model.requests - len(model.queue.waiting))
+        waiting.add_metric((name,), len(model.queue.waiting))
+    for name, totals in sorted(chats.statistics.items()):
         for counter, counts in ((requests, totals.outcomes), (tokens, totals.tokens)):
             for label, count in sorted(counts.items()):
                 counter.add_metric((name, label), count)
-        running.add_metric((name,), model.requests - len(model.queue.waiting))
-        waiting.add_metric((name,), len(model.queue.waiting))
         for family, times in ((queued, totals.queue_time), (first, totals.first_token_time)):
             buckets = [(str(le).replace("inf", "+Inf"), n) for le, n in times.counts.items()]
             family.add_metric((name,), buckets, times.sum_s)

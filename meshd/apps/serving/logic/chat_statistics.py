@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
-from meshd.base.bounded_counts import BoundedCounts
+from meshd.base.bounded_counts import OVERFLOW_LABEL, BoundedCounts
 from protocols.types import SECOND, Duration
+
+MODELS_NAMED_MAX = 256
+"""Maximum number of models that have totals of their own. Later models share theirs."""
 
 OUTCOMES_NAMED_MAX = 32
 """Maximum number of a model's outcomes that are counted separately. Replicas choose the codes."""
@@ -39,3 +42,9 @@ class ChatStatistics:
     """The number of "prompt", "cached" and "completion" tokens."""
     queue_time: DurationHistogram = field(default_factory=DurationHistogram)
     first_token_time: DurationHistogram = field(default_factory=DurationHistogram)
+
+
+def statistics_of(by_model: dict[str, ChatStatistics], name: str) -> ChatStatistics:
+    """Return the totals in which a model's requests count, and add them to `by_model` if new."""
+    has_room = name in by_model or len(by_model) < MODELS_NAMED_MAX
+    return by_model.setdefault(name if has_room else OVERFLOW_LABEL, ChatStatistics())
