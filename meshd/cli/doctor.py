@@ -64,6 +64,7 @@ MILD_PROBLEMS = (
     "file-refused",
     "file-unpublished",
     "files-full",
+    "standing-expired",
     "standing-full",
     "standing-result-lost",
     "store-filling",

@@ -25,6 +25,7 @@ SUBJECTS = {
     "file-refused": "a file was refused",
     "file-unpublished": "files stay unpublished",
     "files-full": "files wait for room",
+    "standing-expired": "a standing job was deleted after 30 days without its submitter",
     "standing-full": "a standing job skipped a file",
     "standing-result-lost": "a result of a standing job was lost",
 }
@@ -63,6 +64,7 @@ ADVICE = {
     "orbit-expired": _NEW_ORBITS,
     "orbit-expiring": _NEW_ORBITS,
     "row-set-aside": "check that the node's jobs and files are complete",
+    "standing-expired": "check its results for gaps: only files that are still published run again",
     "standing-full": "collect the results of the job, and publish the skipped files again",
     "standing-result-lost": f"publish its file again if that still exists; {_CHECK_DISK}",
     "store-filling": _MAKE_ROOM,

@@ -365,6 +365,17 @@ def test_a_job_whose_origin_is_gone_for_good_ends(monkeypatch: pytest.MonkeyPatc
     assert not [key for key in world.host(SATELLITE).rows if "standing-" in key]
 
 
+def test_an_origin_that_returns_too_late_learns_of_the_deleted_results(monkeypatch) -> None:
+    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
+    monkeypatch.setattr("meshd.node.health.own_problems.INCIDENT_NS", HOUR // 4)
+    world = running()
+    publish(world, "images/a")
+    world.inject(world.host(SATELLITE), FileRemoved("images/a"))
+    until(world, 106)
+    (problem,) = world.node(GROUND).health.problems_of(world.host(SATELLITE).id, world.now)
+    assert problem.code == "standing-expired" and "results 1" in problem.detail
+
+
 def test_a_full_backlog_is_reported_to_the_origin(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tasks, "BACKLOG_MAX", 2)
     world = running()

@@ -65,7 +65,14 @@ RELIEVED_PERCENT = 70
 GATHER_NS = SECOND
 """Delay from a change to its report and its commit, so that a burst of changes shares both."""
 
-INCIDENTS = ("blob-damaged", "file-lost", "file-refused", "standing-full", "standing-result-lost")
+INCIDENTS = (
+    "blob-damaged",
+    "file-lost",
+    "file-refused",
+    "standing-expired",
+    "standing-full",
+    "standing-result-lost",
+)
 """The codes of the notes that count as one-off problems."""
 
 NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))

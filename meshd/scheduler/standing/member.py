@@ -316,7 +316,14 @@ class StandingMember:
         """Delete a standing job with its runs and results."""
         del self._duties[duty.key]
         self.retries.remove(duty.key)
+        results = duty.uncollected
+        files = duty.waiting
         effects = [Persist(duty.row_key, None), *self._tasks.discard(duty)]
+        if reason == "orphaned":  # Nobody has asked for this, so the stations are told.
+            job = duty.row.order.job
+            effects.append(
+                Note("standing-expired", {"job": job, "results": results, "files": files})
+            )
         self._hold(duty, ())
         effects += self._removals.review_all()
         return [*effects, Note("standing-ended", {"job": duty.row.order.job, "reason": reason})]
