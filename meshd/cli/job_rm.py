@@ -35,7 +35,7 @@ Force = Annotated[
     typer.Option(
         "--force",
         help="Delete the incomplete results of the named jobs although this node cannot tell "
-        "whether they have ended.",
+        "whether they have ended. With --outputs, remove outputs whose job has no record here.",
     ),
 ]
 

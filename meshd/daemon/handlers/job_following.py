@@ -111,15 +111,14 @@ def awaited_refusal(context: DaemonContext, job: JobId) -> MeshError | None:
     return MeshError("job-in-use", f"{message}; wait until it has started, or cancel it")
 
 
-def readers_refusal(context: DaemonContext, view: JobView) -> MeshError | None:
+def readers_refusal(context: DaemonContext, job: JobId) -> MeshError | None:
     """Return the error for the removal of outputs that a running job takes as inputs, or None."""
     scheduler = context.node.scheduler
-    job = first_id(view)
     names = sorted({*scheduler.coordinator.store.running, *scheduler.replicator.live})
     for other in filter(None, map(scheduler.find, names)):
         if other.row.status is JobStatus.RUNNING and _takes_outputs_of(other, job):
             reader = given_id(other) if is_visible(other.row.user) else "another user's job"
-            message = f"{reader} is running on the outputs of {given_id(view)}"
+            message = f"{reader} is running on the outputs of {visible_id(context, job)}"
             return MeshError("job-in-use", f"{message}; wait until it has ended, or cancel it")
     return None
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from meshd.core import JobForgotten
-from meshd.daemon.access.decision import is_visible
+from meshd.daemon.access.decision import current_principal, is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import awaited_refusal, readers_refusal
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
+from meshd.daemon.handlers.job_outputs import refresh_lists
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_references import check_whole_id
 from meshd.daemon.handlers.job_retry import inspect_job
@@ -21,7 +22,7 @@ from meshd.scheduler.jobs.outputs.census import output_folder
 from meshd.scheduler.jobs.removals import OutputsIn
 from meshd.scheduler.jobs.states import JobStatus, ResultRow
 from protocols.errors import MeshError
-from protocols.types import JobId
+from protocols.types import JobId, NodeId
 
 CONFIRMATION_S = 2.0
 """Time for which a removal waits for the other nodes to confirm it, before it is answered."""
@@ -44,6 +45,10 @@ class JobRemovalApi:
                 belongs to a service or a standing job, or "not-leading" if another node must
                 remove it. The code is "other-operator" if the job is not this operator's.
         """
+        # Without a job's record, its user is unknown.
+        is_owner = current_principal.get().is_owner
+        if request.outputs and is_owner and self._scheduler.removals.unrecorded_outputs(JobId(job)):
+            return await self._remove_unrecorded(JobId(job), force=request.force)
         identity, view = find_results(self._context, job)
         if request.outputs and view:
             check_whole_id(job, view)
@@ -65,11 +70,28 @@ class JobRemovalApi:
             )
         if folder := output_folder(view.job, view.row):
             await inspect_job(context, view)
+        return await self._remove_from(removals.output_holders(job), job, folder, force=force)
+
+    async def _remove_unrecorded(self, job: JobId, *, force: bool) -> RemovedJob:
+        """Remove the listed outputs of a job whose record is gone, or has never been here."""
+        if not force:
+            message = f"this node has no record of {job}, and cannot tell whether it has ended"
+            advice = "remove it on the node that has its record, or give --force if none has"
+            raise MeshError("not-leading", f"{message}; {advice}")
+        await refresh_lists(self._context)
+        folders = self._scheduler.removals.unrecorded_outputs(job)
+        holders = {node for nodes in folders.values() for node in nodes}
+        return await self._remove_from(holders, job, min(folders, default=""), force=force)
+
+    async def _remove_from(
+        self, holders: set[NodeId], job: JobId, folder: str, *, force: bool
+    ) -> RemovedJob:
+        """Remove a job and the outputs in its folder, unless a running job reads them."""
+        context = self._context
         if error := self._refusal(job, force=force):  # It may have been retried meanwhile.
             raise error
-        if error := readers_refusal(context, view):
+        if error := readers_refusal(context, job):
             raise error
-        holders = removals.output_holders(job)
         strangers = {n for n in holders if self._scheduler.ownership.is_stranger(n, context.me)}
         (answer,) = await self._remove([job], force=force, folder=folder)
         answer.output_holders = sorted(map(context.names.name_of, holders - strangers))

@@ -173,6 +173,8 @@ def _refuse_lost(
         return
     # Without the job's record, no later output can be recognised as a replacement.
     advice = "this node has no record of its job, so start that node or narrow the pattern"
+    for identity in jobs_of([name]):
+        advice += f", or give up all its outputs with `meshd job rm {identity} --outputs --force`"
     for job in jobs:
         if job.job in jobs_of([name]) and job.submitted_at_ns:
             advice = "start that node, or run the job that made it again, or give up all its "

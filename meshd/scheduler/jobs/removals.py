@@ -94,6 +94,9 @@ class RemovableOutputs(Protocol):
     def holders(self, view: JobView) -> set[NodeId]:
         """Return the nodes that may hold outputs of an attempt."""
 
+    def folders_of(self, job: JobId) -> dict[str, set[NodeId]]:
+        """Return the folders in which outputs of a job are listed, each with their holders."""
+
     def may_remove(self, node: NodeId) -> bool:
         """Return whether a node may have outputs removed here."""
 
@@ -219,7 +222,8 @@ class JobRemovals:
         Args:
             job: The identity of the job's first attempt.
             user: The user who asks, as in `Requester`.
-            outputs: Whether to remove the job's published outputs too, if this node is in charge.
+            outputs: Whether to remove the job's published outputs too, if this node is in charge
+                or has no record of the job.
         """
         views = self._views(job)
         if views and views[-1].row.status is JobStatus.RUNNING:
@@ -231,8 +235,14 @@ class JobRemovals:
             effects += [*self._tell_others(job, views, now), *self._delete(job, views, now)]
         else:
             effects = self._sink.forget_attempts(job, self._homes(job, views))
+            for folder, holders in self.unrecorded_outputs(job).items() if outputs else ():
+                effects += self._remove_outputs(folder, holders, self._me, now)
         logged = self.log.add(job, Requester(self._me, user)) if effects else []
         return persist_first([*effects, *logged])
+
+    def unrecorded_outputs(self, job: JobId) -> dict[str, set[NodeId]]:
+        """Return the holders of a job's outputs by folder, if this node has no record of it."""
+        return self.outputs.folders_of(job) if self.outputs and not self._views(job) else {}
 
     def output_holders(self, job: JobId) -> set[NodeId]:
         """Return the nodes that may hold published outputs of any attempt at a job."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from meshd.core.files import LISTING_HEAD, listing_of
 from meshd.network.files.listings import FileListings
+from meshd.network.files.outputs import parse_output_name
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobRow
@@ -74,6 +75,17 @@ class OutputCensus:
             for file in self._files.view() if node == self._me else self.files_of(node).values():
                 if (shard := shard_of(file, folder)) is not None:
                     found.setdefault(shard, {}).setdefault(node, []).append(file)
+        return found
+
+    def folders_of(self, job: JobId) -> dict[str, set[NodeId]]:
+        """Return the folders in which outputs of a job are listed, each with their holders."""
+        found: dict[str, set[NodeId]] = {}
+        for node in (self._me, *self._listings):
+            for file in self._files.view() if node == self._me else self.files_of(node).values():
+                prefix, mark, _ = file.name.partition(f"/{job}/shard-")
+                parts = parse_output_name(file.name) if mark and file.copy else None
+                if parts and parts.job == job:
+                    found.setdefault(f"{prefix}/{job}", set()).add(node)
         return found
 
     def survives(self, listing: Cid | None, holders: FilesByNode, now: Instant) -> bool:

@@ -84,6 +84,10 @@ class OutputDisposal:
         held = self._census.by_shard(output_folder(view.job, view.row))
         return {*makers, *(node for nodes in held.values() for node in nodes)}
 
+    def folders_of(self, job: JobId) -> dict[str, set[NodeId]]:
+        """Return the folders in which outputs of a job are listed, each with their holders."""
+        return self._census.folders_of(job)
+
     def may_remove(self, node: NodeId) -> bool:
         """Return whether a node is of this operator, and is allowed to give this one work."""
         return self._scheduler.runner.admission.is_colleague(node)
