@@ -137,6 +137,9 @@ REVOKED_MAX = 1_024
 CAPABILITY_CHARS_MAX = 8_192
 """Maximum length of a client's capability token, in characters."""
 
+ENV_SIZE = 64
+"""Number of variables that the `Environment` of a job or an offer can hold."""
+
 WARNINGS_MAX = 32
 """Maximum number of warnings about its inputs that are stored with a job."""
 

@@ -508,6 +508,8 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
     if state.get("event") != "ended":
         message = "the daemon stopped before the job finished; start it again to resume the job"
         raise MeshError("daemon-gone", message)
+    for warning in state.get("run_warnings", ()):
+        print_warning(warning)
     if json and quiet:
         print_json(state)
     if state["status"] != "completed":

@@ -10,7 +10,7 @@ import sys
 from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any
@@ -94,6 +94,9 @@ def result(
     missing = [row["shard"] for row in answer if not row["cid"]]
     if missing:
         print_warning(f"{len(missing)} of {len(answer)} shards are missing: {_ranges(missing)}")
+    with suppress(MeshError):  # A sink need not have the job's record.
+        for warning in client.get(job_path(job)).get("run_warnings", ()):
+            print_warning(warning)
     if outputs is not None and rows:
         _write_out_files(client, answer, outputs.expanduser())
     elif not json:

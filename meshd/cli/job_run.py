@@ -287,6 +287,8 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
             print_bytes(new)
             shown += new
     state: dict[str, Any] = client.get(job_path(job))
+    for warning in state.get("run_warnings", ()):
+        print_warning(warning)
     if state["status"] != "completed":
         with suppress(MeshError):  # The job's own error matters more.
             if not shown:

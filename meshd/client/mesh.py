@@ -210,6 +210,8 @@ class Mesh:
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         if ended and "outputs" in ended[0]:
+            for warning in ended[0].get("run_warnings", ()):
+                _log.warning(warning)
             return [self._client.output(row) for row in ended[0]["outputs"]]
         remember_files(accepted, built.blobs)
         self.wait(accepted["job"])
@@ -276,6 +278,8 @@ class Mesh:
         last: dict[str, Any] = changes[0] if changes else {}
         if last.get("event") != "ended":
             raise MeshError("daemon-gone", "the daemon stopped before the job ended")
+        for warning in last.get("run_warnings", ()):
+            _log.warning(warning)
         return last
 
     def result(self, id: str) -> list[bytes]:

@@ -12,6 +12,9 @@ from meshd.core.effects import RunShard
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import Cid, NodeId
 
+FILES_DISCARDED_NOTE = "[the files in out/ of earlier stages are discarded, because "
+"""The start of the line in a shard's log by which its worker reports that it lacked those files."""
+
 LISTING_HEAD = b"# published files: name, bytes, CID\n"
 """The first line of the result of a shard that has published its outputs."""
 

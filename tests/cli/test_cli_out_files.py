@@ -143,7 +143,9 @@ def test_passed_files_do_not_count_against_the_scratch_limit(home: Path, tmp_pat
 
 
 @pytest.mark.parametrize("own", ["upstream-out", "upstream-out/list"])
-def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(home: Path, tmp_path: Path, own: str):
+def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(
+    home: Path, tmp_path: Path, own: str, caplog
+):
     (tmp_path / own).parent.mkdir(exist_ok=True)
     (tmp_path / own).write_text("own\n")
     (tmp_path / "job.toml").write_text(
@@ -154,6 +156,33 @@ def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(home: Path, tmp_pat
     name = own.replace("/", "-")
     assert Mesh(home).run(tmp_path / "job.toml", name) == [b"own\n"]
     assert "discarded, because the job has a file" in meshd("job", "logs", name, home=home).out
+    warning = "shard 1 ran without the files of earlier stages"
+    assert warning in caplog.text and warning in meshd("job", "watch", name, home=home).err
+    assert warning in meshd("job", "result", name, home=home).err
+    assert warning in meshd("job", "show", name, home=home).out
+
+
+def test_the_outputs_of_a_removed_job_are_removed_only_by_force(home: Path) -> None:
+    mesh = Mesh(home)
+    for name in ("old", "other"):
+        mesh.run(Job(command=["echo", name], publish="left"), name)
+    identity = mesh.job("old")["identity"]
+    mesh.remove_job("old")
+    assert "--force" in meshd("job", "rm", identity, "--outputs", home=home).err
+    assert len(mesh.files("left")["files"]) == 2
+    assert "on 1 node" in meshd("job", "rm", identity, "--outputs", "--force", home=home).out
+    assert ["/other@" in file["name"] for file in mesh.files("left")["files"]] == [True]
+
+
+def test_a_missing_or_shortened_input_name_is_a_warning(home: Path, tmp_path: Path) -> None:
+    mesh = Mesh(home)
+    long = f"{'d' * 200}/{'f' * 100}"
+    (tmp_path / long).parent.mkdir()
+    for name, variables, words in (("a", 63, ""), ("a", 64, "is not set"), (long, 0, "shortened")):
+        (tmp_path / name).write_text("x")
+        job = Job(command=["true"], inputs=[name], env={f"V{i}": "1" for i in range(variables)})
+        warnings = mesh.wait(mesh.submit(job, folder=tmp_path))["warnings"]
+        assert [words in warning for warning in warnings] == [True] * bool(words)
 
 
 def test_outputs_leave_a_tenth_of_the_store_free(tmp_path: Path) -> None:

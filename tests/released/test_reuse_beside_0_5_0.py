@@ -39,3 +39,15 @@ def test_a_node_of_0_5_0_runs_and_guards_a_job_with_reuse_but_recalls_nothing(tm
         with pytest.raises(MeshError, match="reuse"):
             mesh["old"].run(Job(command=ECHO, reuse="one"))
         assert "unknown-message" not in mesh.logs() and "bad-message" not in mesh.logs()
+
+
+def test_a_result_that_0_5_0_made_without_the_name_of_its_input_is_not_reused(tmp_path):
+    (tmp_path / "june").write_text("x")
+    keys = {"command": ["sh", "-c", "echo $MESHD_INPUT_NAME"], "inputs": ["june"]}
+    with closing(MixedMesh(tmp_path, "0.5.0")) as mesh:
+        mesh.start("ground", "--allow-command", released=True)
+        assert mesh["ground"].run(Job(**keys), "one", tmp_path) == [b"\n"]
+        mesh.start("ground", "--allow-command", released=False)
+        for job, earlier, reused in (("two", "one", 0), ("three", "two", 1)):
+            assert mesh["ground"].run(Job(**keys, reuse=earlier), job, tmp_path) == [b"june\n"]
+            assert mesh["ground"].job(job)["reused"] == reused

@@ -9,13 +9,14 @@ from msgspec import UNSET
 
 from meshd.core import FileRemoved, JobForgotten, JobInspected, JobRetried
 from meshd.node.output_survey import known_files
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.replicated_rows import end_of, end_row
+from meshd.scheduler.jobs.states import JobRow, JobStatus
 from protocols.features import V6
 from protocols.files import DiscardOutputs
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND
 from sim.engine.modelled_shards import VARYING
-from tests.sim.file_worlds import own, publish
+from tests.sim.file_worlds import own, passes, publish
 from tests.sim.sample_worlds import cabled
 
 pytestmark = pytest.mark.long
@@ -173,3 +174,37 @@ def test_a_request_to_discard_spares_a_file_that_is_no_output():
     world.run_for(SECOND)
     request = DiscardOutputs((own(world, "b")["picture"],))
     assert world.node("b").publications.disposal.on_discard(world.host("a").id, request) == []
+
+
+def test_the_outputs_on_a_lost_node_can_be_given_up_after_the_record_of_their_job():
+    world, job = started()
+    assert world.job(job).row.ended_at and not world.job(job).row.run_warnings
+    world.kill("b")
+    for outputs in (False, True):
+        world.inject(world.host("a"), JobForgotten(job, everywhere=True, outputs=outputs))
+        world.run_for(SECOND)
+        reboot(world, "a")
+        lists = known_files(world.node("a"), world.host("a").id, world.now)
+        assert bool(lists[world.host("b").id].files) != outputs
+    reboot(world, "b")
+    assert holders(world) == []
+
+
+def test_a_job_that_completes_while_a_maker_is_between_passes_names_it():
+    world = passes()
+    shards = (ShardSpec(command=VARYING),) * 2
+    spec = JobSpec("maker", "onnx", shards, estimate_s=30.0, publish="p", guardians=1)
+    job = world.submit("ground", spec)
+    world.run_for(10 * SECOND)
+    world.kill("ground")
+    world.run_for(20 * SECOND)
+    world.restart("ground")
+    world.run_for(26 * SECOND)
+    assert own(world, "sat") and not world.job(job).row.ended_at
+    world.destroy("sat")
+    world.run_for(MINUTE)
+    row = world.job(job).row
+    assert row.status is JobStatus.COMPLETED
+    (warning,) = row.run_warnings.values()
+    assert "the outputs on sat could not be confirmed" in warning
+    assert end_of(JobRow(spec, 0), end_row(row)).run_warnings == row.run_warnings

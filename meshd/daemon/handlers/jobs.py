@@ -489,6 +489,7 @@ class JobsApi(JobResults):
         is_running = row.status is JobStatus.RUNNING
         wait = (waits or JobWaits(self._context)).of(view.job) if is_running else None
         by = row.cancelled_by
+        run_warnings = [*row.run_warnings.values()] if row.run_warnings else []
         phases = Counter(each.phase for each in view.rows[: view.size])
         return JobSummary(
             job=given_id(view),
@@ -520,7 +521,8 @@ class JobsApi(JobResults):
             outputs_of=row.spec.outputs_of.job if row.spec.outputs_of else None,
             reused=sum(bool(each.reused) for each in view.rows) if row.reuses else 0,
             cancelled_by=describe_requester(self._context, by) if by else None,
-            warnings=list(row.warnings or ()),
+            warnings=[*(row.warnings or ()), *run_warnings],
+            run_warnings=run_warnings,
         )
 
     def _running(self, view: JobView) -> int:

@@ -13,12 +13,13 @@ from meshd.host.jobfiles.content import BlobSet, Content
 from meshd.host.jobfiles.following import following_keys, repeated_stages
 from meshd.host.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
-from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, find_published
+from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, bounded_warnings, find_published
 from meshd.host.jobfiles.read import ParsedJob, shard_counts
 from meshd.host.jobfiles.region import placement_spec
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.split_input import shard_command, split_for_model, split_inputs
 from meshd.host.jobfiles.validate import spec_faults
+from protocols.bounds import ENV_SIZE
 from protocols.errors import InputError
 from protocols.jobspec import CPU, RETRIES, JobSpec, Limits
 from protocols.reservations import PYTHON_MEMORY_MB
@@ -89,7 +90,26 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
         faults = [str(error)]
     if faults:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
-    return BuiltJob(spec, blobs, _input_names(job, spec["shards"], held), warnings)
+    names = _input_names(job, spec["shards"], held)
+    return BuiltJob(spec, blobs, names, bounded_warnings([*warnings, *_name_warnings(spec, names)]))
+
+
+def _name_warnings(spec: dict[str, Any], names: tuple[str, ...]) -> list[str]:
+    """Return warnings if a program will get a shortened `MESHD_INPUT_NAME`, or none."""
+    programs = [work for work in (spec, *spec.get("stages", ())) if work["kind"] != "onnx"]
+    if not names or not programs:
+        return []
+    warnings = []
+    if any(len(work.get("env") or ()) >= ENV_SIZE for work in programs):
+        warnings.append(
+            f"MESHD_INPUT_NAME is not set where `env` has {ENV_SIZE} variables; remove one"
+        )
+    if cut := [name for name in names if name.startswith("...")]:
+        warnings.append(
+            f"the names of some inputs are shortened, as in {cut[0]!r}; if the program reads "
+            "MESHD_INPUT_NAME, use shorter paths or fewer files in one job"
+        )
+    return warnings
 
 
 def _input_names(

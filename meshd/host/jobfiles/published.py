@@ -57,7 +57,7 @@ def find_published(
         name: find(work.published, work.published_on, work.partial) for name, work in works.items()
     }
     held = {name: each.files for name, each in found.items()}
-    warnings = _bounded([warning for each in found.values() for warning in each.warnings])
+    warnings = bounded_warnings([warning for each in found.values() for warning in each.warnings])
     for name, files in held.items():
         if len(files) > SHARDS_MAX:
             message = f"{len(files):,} files match {works[name].published!r}, and a job can take"
@@ -70,7 +70,7 @@ def find_published(
     return replace(job, stages=stages), held, warnings
 
 
-def _bounded(warnings: list[str]) -> tuple[str, ...]:
+def bounded_warnings(warnings: list[str]) -> tuple[str, ...]:
     """Return the distinct warnings, cut to the number and length that a job can store."""
     kept = [warning[:WARNING_CHARS_MAX] for warning in dict.fromkeys(warnings)]
     if len(kept) > WARNINGS_MAX:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.job_ids import retry_id
 from meshd.scheduler.jobs.replicated_rows import without_backups
-from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.jobs.states import FILES_UNPASSED, JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.types import Instant, JobId, NodeId
 
 ATTEMPTS_MAX = 32
@@ -92,6 +92,9 @@ def next_attempt(
         else ShardRow()
         for index, shard in zip((*range(view.size), *earlier.copies), rows, strict=True)
     ]
+    unpassed = (view.row.run_warnings or {}).get(FILES_UNPASSED)
+    if unpassed and any(shard.phase is Phase.DELIVERED for shard in shards):
+        row = replace(row, run_warnings={FILES_UNPASSED: unpassed})
     return row, shards
 
 

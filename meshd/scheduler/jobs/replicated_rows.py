@@ -20,6 +20,7 @@ from meshd.scheduler.jobs.states import (
     JobStatus,
     JobView,
     Phase,
+    RunWarnings,
     ShardRow,
     decode_job_row,
     encode_job_row,
@@ -105,10 +106,13 @@ class LedJob(Protocol):
 class JobEnd(LastFieldOptional, frozen=True):
     """The replicated record of a job's final status, error code and end time."""
 
+    optional_items = 2
+
     status: JobStatus
     code: str
     ended_at: Nanoseconds
     cancelled_by: Requester | None = None
+    run_warnings: RunWarnings | None = None
 
 
 job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
@@ -186,7 +190,7 @@ def founders_row(incarnations: Mapping[NodeId, Incarnation]) -> dict[str, bytes]
 
 def end_row(row: JobRow) -> dict[str, bytes]:
     """Return the replicated row that records how and when a job ended."""
-    end = JobEnd(row.status, row.code, row.ended_at, row.cancelled_by)
+    end = JobEnd(row.status, row.code, row.ended_at, row.cancelled_by, row.run_warnings)
     return {END_KEY: msgspec.msgpack.encode(shortened(end))}
 
 
@@ -370,7 +374,12 @@ def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
         return row
     end = job_ends.decode(rows[END_KEY])
     return replace(
-        row, status=end.status, code=end.code, ended_at=end.ended_at, cancelled_by=end.cancelled_by
+        row,
+        status=end.status,
+        code=end.code,
+        ended_at=end.ended_at,
+        cancelled_by=end.cancelled_by,
+        run_warnings=end.run_warnings or row.run_warnings,
     )
 
 

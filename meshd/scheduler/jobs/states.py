@@ -17,12 +17,15 @@ from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import (
     EPOCH_LIMIT,
     NANOSECONDS_MAX,
+    WARNINGS_MAX,
     Cid_,
+    Code,
     Job_,
     Name,
     Nanoseconds,
     Node_,
     ShardIndex,
+    Text,
 )
 from protocols.guard import InputsDigest, Members
 from protocols.job import OutFiles, Requester, ResultStored, Traffic
@@ -48,6 +51,15 @@ RESULT_ROW = "result/"
 
 RESTORED = "restored"
 """The code of a job whose status is "unknown" because its node was restored from a backup."""
+
+FILES_UNPASSED = "files-unpassed"
+"""The kind of the warning that a shard has run without the files of earlier stages."""
+
+OUTPUTS_UNCONFIRMED = "outputs-unconfirmed"
+"""The kind of the warning that a job has completed without hearing from some of its makers."""
+
+RunWarnings: TypeAlias = Annotated[dict[Code, Text], msgspec.Meta(max_length=WARNINGS_MAX)]
+"""The first warning of each kind that has arisen while a job ran."""
 
 TALLY_LIMIT = 1 << 62
 """Highest value of a counter in a shard's row."""
@@ -133,7 +145,7 @@ class Following(msgspec.Struct, frozen=True, array_like=True):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 11
+    optional_items = 12
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -171,6 +183,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The state of the wait for the job in `spec.outputs_of`, or None if there is no such job."""
     reuse: Job_ | None = None
     """The `reuse` of `spec` while the row is encoded (see `encode_job_row`); else None."""
+    run_warnings: RunWarnings | None = None
+    """The coordinator's reasons to doubt the job's results, or None if it has none."""
 
     @property
     def reuses(self) -> bool:
@@ -231,7 +245,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 8
+    optional_items = 9
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -271,6 +285,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """True if the shard takes the output of `run` and is not run itself, otherwise None."""
     failed_run: FailedRun | None = None
     """The run that has used up the shard's retries, or None if there is none or it is unknown."""
+    named: bool | None = None
+    """True if the latest run is known to have been offered with `MESHD_INPUT_NAME`, else None."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -279,7 +295,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 
     def offered(self, holder: NodeId, **changes: object) -> ShardRow:
         """Return a copy of the row that is offered to `holder` under the next epoch."""
-        changes = {"reused": None, **changes}
+        changes = {"reused": None, "named": None, **changes}
         return self.to(
             Phase.OFFERED, epoch=min(self.epoch + 1, EPOCH_LIMIT), holder=holder, **changes
         )

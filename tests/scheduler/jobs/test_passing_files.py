@@ -11,6 +11,7 @@ from meshd.scheduler.jobs.coordinator import offers as offering
 from meshd.scheduler.jobs.coordinator.lease_grants import FILES_NOT_PASSED
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setback_table import PASSING_FAILURES_MAX
+from meshd.scheduler.jobs.states import JOB_ROW, decode_job_row
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
@@ -148,6 +149,19 @@ def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry(
         ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
     assert (offer.shard, offer.passed, harness.row(1).failures) == (1, None, 0)
     assert f"discarded, because of {code}" in log_of(harness)
+    _, effects = finish(harness, 1)
+    stored = {e.key: e.value for e in effects if isinstance(e, Persist)}
+    (warning,) = decode_job_row(stored[JOB_ROW + J]).run_warnings.values()
+    assert "shard 1 ran without" in warning and "did not arrive" in warning
+
+
+@pytest.mark.parametrize("upgraded", [(), (B, C, D)])
+def test_a_job_has_a_warning_only_if_its_node_has_ignored_the_files(upgraded):
+    harness = mesh(*upgraded)
+    harness.submit(shards=CHAIN)
+    finish(harness, 0)
+    finish(harness, 1)
+    assert bool(harness.coordinator.find(J).row.run_warnings) == (not upgraded)
 
 
 @pytest.mark.parametrize("message", [f"blob {FILES}", "its output"], ids=["files", "output"])

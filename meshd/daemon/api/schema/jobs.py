@@ -217,7 +217,11 @@ class JobSummary(msgspec.Struct):
     earlier led the job then.
     """
     warnings: list[str]
-    """Human-readable warnings that the job's inputs were incomplete, or mixed several runs."""
+    """Human-readable warnings, for example that the job's inputs were incomplete."""
+    run_warnings: list[str]
+    """The warnings that arose while the job ran, and cast doubt on its results. They are also in
+    `warnings`.
+    """
     outputs_of: str | None
     """Identity of the job that this one follows, or null. Until that has completed, `shards` counts
     those for one output, and `deadline` is the latest that it can become.
@@ -423,7 +427,9 @@ class RemoveJobRequest(Request, frozen=True):
     A job that is known to be running is still refused.
     """
     outputs: bool = False
-    """Whether to remove the job's published outputs too, on all nodes that hold them."""
+    """Whether to remove the job's published outputs too, on all nodes that hold them. With `force`
+    and the job's identity, the daemon's owner can do so although the job's record is gone.
+    """
 
 
 class RemovedJob(msgspec.Struct):

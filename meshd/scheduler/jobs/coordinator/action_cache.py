@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from meshd.scheduler.jobs.attempts import attempt_ids, shard_folder
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.shard_keys import ShardKeys
-from meshd.scheduler.jobs.states import CachedRun, JobRow, JobStatus, JobView, Phase
+from meshd.scheduler.jobs.source_names import source_name
+from meshd.scheduler.jobs.states import CachedRun, JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.receipt import read_receipt
 from protocols.types import JobId
 
@@ -77,12 +78,22 @@ def runs_of(view: JobView) -> Iterator[CachedRun]:
             yield run
 
 
+def may_lack_input_name(job: JobRow, shard: int, row: ShardRow) -> bool:
+    """Return whether a run may have lacked the `MESHD_INPUT_NAME` that its shard's key covers.
+
+    A coordinator of release 0.5.0 does not set that variable. A model reads no variables.
+    """
+    if row.named or not source_name(job, shard):
+        return False
+    return job.spec.work(job.spec.shards[shard]).kind != "onnx"
+
+
 def _unrecorded_run(view: JobView, shard: int, keys: ShardKeys) -> CachedRun | None:
     """Return the run behind a delivered result, if the job alone determines its key."""
     spec = view.row.spec
     row = view.rows[shard]
     key = keys.of(shard, {})
-    if key is None or row.receipt is None:
+    if key is None or row.receipt is None or may_lack_input_name(view.row, shard, row):
         return None
     if row.out_files is None and spec.work(spec.shards[shard]).kind != "onnx":
         return None  # The run may have left other files, which are unknown.

@@ -30,6 +30,7 @@ from meshd.scheduler.jobs.shard_keys import ShardKeys
 from meshd.scheduler.jobs.states import IDLE, CachedRun, JobRow, JobStatus, JobView, Phase, ShardRow
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.wait import Awaited, Wait
+from protocols.bounds import TEXT_MAX, WARNINGS_MAX
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
@@ -310,6 +311,14 @@ class ActiveJob:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
         self.failure_code = code
         self._stir()
+
+    def warn(self, kind: str, text: str) -> bool:
+        """Add a warning to the job's row and return True, unless it has one of that kind."""
+        earlier = self.row.run_warnings or {}
+        if kind in earlier or len(earlier) >= WARNINGS_MAX:
+            return False
+        self.row = replace(self.row, run_warnings=earlier | {kind: text[:TEXT_MAX]})
+        return True
 
     def on_clock_jump(self, by_ns: Duration) -> None:
         """Move the times at which the job fails or gives up its sink, since no time has passed."""

@@ -214,7 +214,10 @@ class LeaseGrants:
         watch = job.watches[shard]
         if job.claims.awaited:
             job.claims.awaited.discard(shard)
-        job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
+        row = job.shards[shard]
+        # A checkpoint may come from a run that lacked the name of its input.
+        named = True if job.row.input_names and (row.saved is None or row.named) else None
+        job.lease(shard, node, is_ahead=is_ahead, resumed_ns=row.saved_ns, named=named)
         self.extend(job, shard, now)
         self._loads.on_sent(node, (job.name, shard), watch.work_ns, now, watch.booking)
 
@@ -289,7 +292,8 @@ class LeaseGrants:
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
         watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
         job.claims.stop_holding_back(shard)
-        job.lease(shard, node)
+        row = job.shards[shard]
+        job.lease(shard, node, named=row.named if claim.epoch == row.epoch else None)
         self.extend(job, shard, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))

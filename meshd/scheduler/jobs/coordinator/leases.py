@@ -16,7 +16,7 @@ from meshd.core.storage import DAMAGED
 from meshd.network.blobs.holds import Holds
 from meshd.routing.blob_traffic import total_traffic
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.coordinator import verification
+from meshd.scheduler.jobs.coordinator import unpassed_files, verification
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
@@ -65,6 +65,7 @@ class Leases:
         holds: Holds,
     ) -> None:
         self._loads = loads
+        self._directory = router.directory
         self._store = store
         inputs = HeldInputs(router)
         self.checkpoints = checkpoints = Checkpoints(me, store, replicator, holds, router.pace)
@@ -92,7 +93,8 @@ class Leases:
                 return []
             case LogOutput(text=text):
                 job.log.add(now, shard, source, text, message.stdout_offset)
-                return [ReportJob(job.name, "said", shard, source)]
+                warned = unpassed_files.check_log(self._store, job, shard, text)
+                return [*warned, ReportJob(job.name, "said", shard, source)]
             case CheckpointSaved():
                 return self.checkpoints.on_saved(job, source, message)
             case Finished():
@@ -172,9 +174,11 @@ class Leases:
             _discard_disputed_files(job, shard, now)
         producer = job.producer_of(shard)
         is_plain = job.results == len(job.shards) and not job.reuse
+        effects: list[Effect] = []
         if producer is not None and not is_plain:
             self.reuse.record(job, producer)
-        effects = self.deliveries.announce_result(job, number, now)
+            effects += unpassed_files.check_run(self._store, self._directory, job, producer)
+        effects += self.deliveries.announce_result(job, number, now)
         if producer is None:
             return [*effects, *self._add_copy(job, shard, now)]
         if producer != number:

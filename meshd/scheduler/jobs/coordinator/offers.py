@@ -16,7 +16,7 @@ from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from protocols import abilities
-from protocols.bounds import INPUTS_MAX
+from protocols.bounds import ENV_SIZE, INPUTS_MAX
 from protocols.features import V4_WORK_S_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
@@ -27,9 +27,6 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 
 INPUT_NAME_VARIABLE = "MESHD_INPUT_NAME"
 """The environment variable in which a shard gets the name of the file from which it descends."""
-
-_ENV_SIZE = 64
-"""Number of variables that the `Environment` of an offer can hold."""
 
 SOURCED_PASSED_MAX = INPUTS_MAX // 2
 """Number of passed archives above which an offer names no further sources, to fit in a packet."""
@@ -116,7 +113,7 @@ def with_input_name(offer: Offer, job: ActiveJob) -> Offer:
     spec = job.row.spec
     env = spec.work(spec.shards[shard]).env or {}
     name = source_name(job.row, shard)
-    if not name or offer.kind == "onnx" or len(env) >= _ENV_SIZE:
+    if not name or offer.kind == "onnx" or len(env) >= ENV_SIZE:
         return offer
     options = replace(offer.options or NO_OPTIONS, env={INPUT_NAME_VARIABLE: name} | env)
     return replace(offer, options=options)
@@ -207,8 +204,7 @@ def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
     if not own.takes or spec.work(own).kind == "onnx":  # A model reads no files.
         return None
     made = [(shard, row) for shard in own.takes if (row := job.result_of(shard)) is not None]
-    unconfirmed = (shard for shard, row in made if job.is_verified and row.out_files is None)
-    is_partial = any(spec.work(spec.shards[shard]).kind != "onnx" for shard in unconfirmed)
+    is_partial = has_unconfirmed_files(job, number)
     if is_partial or Cause.FILES_DISCARDED in job.watches[number].setbacks.counts:
         return None
     passed = {
@@ -217,6 +213,14 @@ def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
         if row.out_files
     }
     return tuple(passed.values()) or None
+
+
+def has_unconfirmed_files(job: ActiveJob, number: int) -> bool:
+    """Return whether a row takes an output on whose other files the voters have not agreed."""
+    spec = job.row.spec
+    taken = job.spec_of(number).takes if job.is_verified else ()
+    unconfirmed = (i for i in taken if (row := job.result_of(i)) and row.out_files is None)
+    return any(spec.work(spec.shards[shard]).kind != "onnx" for shard in unconfirmed)
 
 
 def digest_of_inputs(job: ActiveJob, number: int) -> bytes | None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from meshd.core import Effect
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator import offers
-from meshd.scheduler.jobs.coordinator.action_cache import action_cache
+from meshd.scheduler.jobs.coordinator.action_cache import action_cache, may_lack_input_name
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
@@ -72,6 +72,8 @@ class Reuse:
         own = job.spec_of(number)
         watch = job.watches[number]
         if job.shards[number].out_files is None and job.row.spec.work(own).kind != "onnx":
+            return False
+        if may_lack_input_name(job.row, job.shard_of(number), job.shards[number]):
             return False
         return not own.takes or (
             watch.inputs == offers.digest_of_inputs(job, number)

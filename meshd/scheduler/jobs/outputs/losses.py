@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from meshd.base.names import some_names
 from meshd.core import Effect, FilesWanted
 from meshd.network.courier import Courier
 from meshd.routing.router import Router
@@ -24,7 +25,7 @@ from meshd.scheduler.jobs.outputs.census import (
     shard_of,
 )
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
+from meshd.scheduler.jobs.states import OUTPUTS_UNCONFIRMED, JobView, Phase, ShardRow
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.job import AskKept, JobMessage, ShardsKept
@@ -155,6 +156,7 @@ class LossDetector:
         missing = self._missing(job, makers, lost, now)
         if not missing and (not silent or waited_ns >= stretch(ROLL_CALL_NS)):
             del self._roll_calls[job.name]
+            self._warn_of_unheard(job, unheard, now)
             return None
         if missing and not call.is_logged:
             call.is_logged = True
@@ -174,6 +176,18 @@ class LossDetector:
             effects += [FilesWanted(follow=False)] if missing else []
         job.await_makers(now + call.repeat_at - steady)
         return effects
+
+    def _warn_of_unheard(self, job: ActiveJob, unheard: list[NodeId], now: Instant) -> None:
+        """Name the makers that may have died unnoticed with the only copies of their outputs."""
+        nodes = [n for n in unheard if self._can_answer(n) or not self._is_in_contact(n, now)]
+        if nodes and job.row.spec.publish_copies != 2:
+            names = some_names(sorted(map(self._router.directory.name_of, nodes)), 5)
+            job.warn(
+                OUTPUTS_UNCONFIRMED,
+                f"the outputs on {names} could not be confirmed when the job completed, and have "
+                "no second copy; after the next contact, `meshd job result` shows whether they "
+                "are present, and `meshd job retry` makes lost ones again",
+            )
 
     def _roll_call_of(self, job: ActiveJob, steady: Instant) -> _Inquiry:
         """Return a job's roll call. A new one begins if its shards ran again for a new sink."""
