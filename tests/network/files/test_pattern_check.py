@@ -102,5 +102,6 @@ def test_the_refusal_of_a_lost_output_offers_only_remedies_that_work(is_known):
     maker = job("j", "lost", submitted_at_ns=1) if is_known else OutputSet("j")
     with pytest.raises(MeshError) as refusal:
         check_pattern("p", [lost], [maker])
-    for remedy in ("run the job that made it again", "meshd job rm j --outputs"):
+    for remedy in ("run the job that made it again", "meshd job rm j --outputs`"):
         assert (remedy in refusal.value.message) == is_known
+    assert ("`meshd job rm j --outputs --force`" in refusal.value.message) != is_known
