@@ -88,8 +88,8 @@ Bookings = Annotated[
     typer.Option(
         "--bookings",
         metavar="FILE",
-        help="Passes to book: a CSV file with station,satellite,start,end, or an ION or HDTN "
-        "plan. Can be repeated.",
+        help="Passes to book: a CSV file with station,satellite,start,end, an ION or HDTN "
+        "plan, or AWS Ground Station's lists of contacts and satellites. Can be repeated.",
     ),
 ]
 Cancelled = Annotated[

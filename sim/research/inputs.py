@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from meshd.base.intake.columns import unit_beside
+from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.no_readings import invalid_value, is_missing
 from meshd.base.intake.tables import AmbiguousNumber, TableRow
 from meshd.host.adapters.user_files import read_user_function
@@ -22,11 +23,6 @@ BPS_IN = {"": 1.0, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _RATE = re.compile(r"(\d+\.?\d*(?:e[+-]?\d+)?|\.\d+) ?([kKmMgGtT]?)(?:bps|b/s|bit|bit/s)", re.A)
 """Pattern for a bit rate such as `2.5 Gb/s`. It captures the number and the unit prefix."""
 
-_SINCE_1970 = re.compile(r"([1-8]\d{9}(?:\d{3}){0,3})(?:\.(\d*))?", re.ASCII)
-"""Pattern for a Unix timestamp in s, ms, us or ns, with an optional fraction.
-
-The number of digits determines the unit, which is unambiguous for dates after September 2001.
-"""
 _DECIMAL = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?", re.ASCII | re.IGNORECASE)
 """Pattern for a decimal number with optional sign and exponent. It rejects "nan" and "inf"."""
 
@@ -36,14 +32,6 @@ _GROUPED = re.compile(r"([+-]?[1-9]\d{0,2}([ ',.])\d{3}(?:\2\d{3})*)(?:(?!\2)[.,
 _NUMBER_AND_UNIT = re.compile(r"(.*\d) ?([^\W\d_][^\d]*)")
 """Pattern for a cell such as `23.5 ms`. It captures the number and the unit."""
 
-_LOCAL_DATE = re.compile(
-    r"(?<![\w./])(\d\d?)([./])(\d\d?)\2(\d{4})(?![\w./])(?: +(\d\d?)(:[\d:.]+)(?: ?([AP]M))?)?"
-)
-"""Pattern for a date with the year last, as in `31/12/2020` or `12/31/2020 5:19:00 PM`.
-
-It captures the first number, the separator, the second number, the year, the hour, the rest of the
-time, and AM or PM.
-"""
 
 _RATE_UNIT = re.compile(
     r"(?<![a-z])([kmgt]i?)?(bits?|bytes?|b)"
@@ -227,44 +215,15 @@ def parse_instant(text: str) -> Instant:
     Raises:
         ValueError: If the text is in neither format.
     """
-    if found := _SINCE_1970.fullmatch(text):
-        return int((found[1] + (found[2] or "")).ljust(19, "0")[:19])
+    if (at := unix_instant(text)) is not None:
+        return at
     try:
         return parse_ccsds_time(text)
     except InputError:
         advice = "write 2026-06-28T12:00:00Z, or all digits of the seconds since 1970"
-        if _LOCAL_DATE.match(text):
+        if LOCAL_DATE.match(text):
             advice = f"the file does not show whether the day or the month comes first; {advice}"
         raise invalid_value(text, f"not a time: {text!r}; {advice}") from None
-
-
-def with_iso_dates(table: str) -> str:
-    """Rewrite the dates of a table from a spreadsheet's form, such as 31/12/2020, to ISO 8601.
-
-    The day comes first in a date with points. With slashes, a number above 12 must show where the
-    day is. Otherwise the table is returned unchanged, and `parse_instant` refuses its dates.
-    """
-    if not _LOCAL_DATE.search(table, 0, 100_000):
-        return table
-    day_groups = set()
-    for found in _LOCAL_DATE.finditer(table):
-        if found[2] == "." or int(found[1]) > 12:
-            day_groups.add(1)
-        if int(found[3]) > 12:
-            day_groups.add(3)
-    if len(day_groups) != 1:
-        return table
-    day = day_groups.pop()
-    month = 3 if day == 1 else 1
-
-    def iso(found: re.Match[str]) -> str:
-        date = f"{found[4]}-{found[month]:0>2}-{found[day]:0>2}"
-        if not found[5]:
-            return date
-        hour = int(found[5]) % 12 + 12 * (found[7] == "PM") if found[7] else int(found[5])
-        return f"{date} {hour:02}{found[6]}"
-
-    return _LOCAL_DATE.sub(iso, table)
 
 
 @contextmanager

@@ -20,8 +20,10 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 
 from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.dates import with_iso_dates
 from meshd.base.intake.no_readings import NoReading, SkippedRows, is_missing, is_sentinel
 from meshd.base.intake.tables import TableRow
+from meshd.base.intake.zones import IN_ZONE
 from meshd.base.names import fold
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.types import MILLISECOND, SECOND, Instant
@@ -33,7 +35,6 @@ from sim.research.inputs import (
     parse_number,
     parse_quantity,
     unit_of,
-    with_iso_dates,
 )
 from sim.research.round_trips import DISH, Notes, Probe, lost_between, packet_probe
 from sim.research.study import EPOCH
@@ -120,10 +121,10 @@ def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, lis
     def has(*patterns: str) -> bool:
         return not columns and all(column_like(table.header, each) for each in patterns)
 
-    if has(_DISH_TIME, _DISH_RTT):
+    if has(f"({_DISH_TIME}){IN_ZONE}", _DISH_RTT):
         _note_other_round_trips(table.header, notes)
         return DISH, _dish_probes(_timed(table.rows, _DISH_TIME, _dish_row, notes), notes)
-    if has(_WETLINKS_TIME, _WETLINKS_RTT):
+    if has(_WETLINKS_TIME + IN_ZONE, _WETLINKS_RTT):
         return "WetLinks", _known(_timed(table.rows, _WETLINKS_TIME, _wetlinks_row, notes), notes)
     is_lens = not columns and set(table.header) - {"UPLINK", "DOWNLINK"} in _LENS
     probes = _any_table(table, columns, notes, is_lens=is_lens)
@@ -154,7 +155,9 @@ def _timed(
     sample = list(islice(rows, _SAMPLE_ROWS))
     if not (valid := _parsed(sample, cells_of, notes)):
         return []
-    time = find_time(column_like(valid[0], pattern), valid)
+    name = column_like(valid[0], pattern) or column_like(valid[0], f"({pattern}){IN_ZONE}")
+    time, zone_notes = find_time(name, valid).with_stated_zone(sample[0])
+    notes.update(zone_notes)
     return _parsed(chain(sample, rows), lambda row: parse(row.cells, time), notes)
 
 
@@ -296,6 +299,9 @@ def _any_table(table: Table, wanted: str | None, notes: Notes, *, is_lens: bool)
         for name in table.header
     }
     columns = _choose_columns(table, valid, values, wanted)
+    time, zone_notes = columns.time.with_stated_zone(sample[0])
+    columns = columns._replace(time=time)
+    notes.update(zone_notes)
     labels = [name for name in table.header if re.fullmatch(_SERIES, name)]
     by_series: dict[str, list[tuple[Probe, int]]] = {}
     logged: dict[str, set[int]] = {}

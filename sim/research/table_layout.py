@@ -68,7 +68,9 @@ def open_table(
     header = [fold(heading).upper().replace("-", "_") for heading in headings]
     quoted = delimiter.join('"' + heading.replace('"', '""') + '"' for heading in headings)
     found = read_table("\n".join([quoted, *lines[start:]]), lambda own: set(own) == set(header))
-    numbered = (row._replace(line=row.line + start - 1) for row in found)
+    comments = (line for line in lines[start:] if line.startswith("#"))
+    remarks = (*(line for n, line in enumerate(head[:start]) if n != above), *comments)
+    numbered = (row._replace(line=row.line + start - 1, remarks=remarks) for row in found)
     lines_above = 0 if above is not None else sum(map(any, rows[:start]))
     return Table(header, numbered, above is not None, lines_above)
 

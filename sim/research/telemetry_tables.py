@@ -11,6 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.dates import with_iso_dates
 from meshd.base.intake.no_readings import (
     NoReading,
     SkippedRows,
@@ -32,7 +33,6 @@ from sim.research.inputs import (
     parse_number,
     reading,
     unit_of,
-    with_iso_dates,
 )
 from sim.research.table_layout import open_table
 from sim.research.time_columns import (
@@ -142,7 +142,8 @@ def read_telemetry(path: Path, columns: str | None, volts: float | None) -> Tele
             with reading("bad-telemetry", f"line {row.line}"):
                 cells_of(row)
         time = find_time(chosen[0].name, [row.cells for row in rows], dict(chosen))
-        notes = [_describe_columns(rows, chosen, time)]
+        time, zone_notes = time.with_stated_zone(rows[0])
+        notes = [_describe_columns(rows, chosen, time), *zone_notes]
         if table.lines_above:
             notes.append(f"lines above the table, left out: {table.lines_above}")
         full = [r for r in rows if not any(is_missing(r.cells.get(c.name, "")) for c in chosen)]

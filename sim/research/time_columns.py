@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
 from typing import NamedTuple
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from meshd.base.intake.no_readings import NoReading, is_missing, is_sentinel
+from meshd.base.intake.tables import TableRow
+from meshd.base.intake.zones import (
+    IN_ZONE,
+    ZONE_COLUMN,
+    is_utc,
+    rules_of,
+    utc_offset,
+    zone_in_heading,
+    zone_in_remarks,
+)
 from protocols.types import SECOND
 from sim.research.inputs import column_like, parse_instant
-
-_ZONE = r"TZ|TIME_?ZONE|(UTC|GMT|TZ|TIME_?ZONE)_?OFFSET(_H|_HOURS)?"
-"""Pattern for the name of a column of time zones."""
 
 _FRACTIONS = {
     "MS|MSECS?|MILLIS|MILLISEC(OND)?S?": 3,
@@ -21,9 +26,6 @@ _FRACTIONS = {
     "NSECS?|NANOS|NANOSEC(OND)?S?": 9,
 }
 """Patterns for the name of a column with fractions of a second, each with its number of digits."""
-
-_OFFSET = re.compile(r"(?:UTC|GMT)? ?([+-]?)(\d\d?)(?::?([0-5]\d)|(\.\d+))?", re.IGNORECASE)
-"""Pattern for an offset from UTC. It captures the sign, the hours, and minutes or a fraction."""
 
 _LOCAL_TIME = re.compile(r"(\d{4}[-/][\d/-]{3,5})[ T-](\d\d?)(:\d\d(?::\d\d(?:[.,]\d*)?)?)")
 """Pattern for a date and time without a zone. It captures the date, the hour and the rest."""
@@ -44,11 +46,36 @@ class TimeColumns(NamedTuple):
     fraction: str = ""
     digits: int = 0
     """The number of decimal places that `fraction` stands for."""
+    stated_zone: str = ""
+    """The zone that a heading or a title gives to the rows that have none of their own."""
 
     @property
     def names(self) -> tuple[str, ...]:
         others = self.half_day, self.zone, self.fraction
         return tuple(filter(None, (*self.date, *self.clock, self.time, *others)))
+
+    def with_stated_zone(self, row: TableRow) -> tuple[TimeColumns, list[str]]:
+        """Add the zone that the headings or titles of a row's table name.
+
+        Returns:
+            The columns, and a note if times are converted or if their zone is not clear.
+        """
+        heading = zone_in_heading(
+            " ".join(row.headings.get(n, "") for n in (self.time, *self.date))
+        )
+        title = zone_in_remarks(row.remarks)
+        zone = heading or title
+        if title and heading.lower() == "local" and not is_utc(title):
+            zone = title
+        if not zone or is_utc(zone):
+            return self, []
+        if rules_of(zone):
+            return self._replace(stated_zone=zone), [f"times without a zone are read in {zone}"]
+        note = (
+            f"the table gives its time zone as {zone!r}, which is not clear, so times without a "
+            "zone are read as UTC; write a zone such as UTC+02:00 or Europe/Oslo in its place"
+        )
+        return self, [] if self.zone else [note]
 
     def text_in(self, cells: Mapping[str, str]) -> str:
         """Return the time in a row as one text, which is the cell if it has no other parts.
@@ -68,7 +95,11 @@ class TimeColumns(NamedTuple):
                     f"{self.fraction.lower()} is {fraction}, which is no part of a second"
                 )
             text += f".{fraction}"
-        found = _LOCAL_TIME.fullmatch(text) if self.date or self.half_day or self.zone else None
+        has_own_zone = self.zone and not is_missing(cells[self.zone])
+        zone = cells[self.zone] if has_own_zone else self.stated_zone
+        found = (
+            _LOCAL_TIME.fullmatch(text) if self.date or self.half_day or self.zone or zone else None
+        )
         if found is None:
             return text
         hour = int(found[2])
@@ -77,7 +108,7 @@ class TimeColumns(NamedTuple):
                 raise ValueError(f"{self.half_day.lower()} is {half!r}, not AM or PM")
             hour = hour % 12 + 12 * (half == "PM")
         text = f"{found[1].replace('/', '-')} {hour:02}{found[3]}"
-        return text + _offset(cells[self.zone], text) if self.zone else text
+        return text + _offset(zone, text) if zone else text
 
 
 def find_time(
@@ -92,9 +123,9 @@ def find_time(
     header = [name for name in sample[0] if name == time or name not in taken]
     others = [name for name in header if name != time]
     calendar = _all_like(others, "YEAR|YYYY|YR", "MONTH|MON?", "DAY|DD")
-    date = calendar or _all_like(others, r"(UTC_|GPS_|LOCAL_)?DATE(_UTC|_LOCAL)?|DAY")
+    date = calendar or _all_like(others, f"(UTC_|GPS_|LOCAL_)?DATE{IN_ZONE}|DAY")
     clock = _clock(header)[:2] if time == second_column(header) else ()
-    zone = "" if re.search("UTC|GMT", time) else column_like(others, _ZONE)
+    zone = "" if re.search("UTC|GMT", time) else column_like(others, ZONE_COLUMN)
     columns = TimeColumns(time, date, clock, column_like(others, "AM_?PM"), zone)
     for name in header[header.index(time) + 1 :][:1]:
         for pattern, digits in _FRACTIONS.items():
@@ -112,7 +143,7 @@ def second_column(header: Iterable[str]) -> str:
 
 def is_zone_column(name: str) -> bool:
     """Return whether a column holds time zones, although its name may suggest times."""
-    return bool(re.fullmatch(_ZONE, name))
+    return bool(re.fullmatch(ZONE_COLUMN, name))
 
 
 def has_no_negative_times(cells: Sequence[str]) -> bool:
@@ -142,21 +173,8 @@ def _joined(cells: Mapping[str, str], names: Sequence[str], mark: str, digits: i
 
 
 def _offset(zone: str, local: str) -> str:
-    """Return the offset from UTC, such as `+05:30`, that a time zone has at a local time."""
-    if is_missing(zone) or zone.upper() in ("UTC", "GMT", "Z"):
+    """Return the offset from UTC, such as `+0530`, that a time zone has at a local time."""
+    if is_utc(zone):
         return ""
-    if (found := _OFFSET.fullmatch(zone)) and int(found[2]) <= 14:
-        minutes = int(found[3] or round(60 * float(found[4] or 0)))
-        return f"{found[1] or '+'}{found[2]:0>2}:{minutes:02}"
-    advice = "write an offset such as -08:00, or a name such as America/Los_Angeles"
-    try:
-        rules = ZoneInfo(zone) if "/" in zone else None  # abbreviations such as IST are ambiguous
-    except (ZoneInfoNotFoundError, ValueError, OSError):
-        rules = None
-    if rules is None:
-        raise ValueError(f"the time zone {zone!r} is not known; {advice}")
     seconds = parse_instant(re.sub(r"( \d\d:\d\d).*", r"\1:00", local)) // SECOND
-    moment = datetime(1970, 1, 1, tzinfo=rules) + timedelta(seconds=seconds)  # on the wall clock
-    if moment.utcoffset() != moment.replace(fold=1).utcoffset():
-        raise ValueError(f"the clocks of {zone} change at {local}: write an offset such as -08:00")
-    return f"{moment:%z}"
+    return utc_offset(zone, seconds)

@@ -20,6 +20,7 @@ from defusedxml import DefusedXmlException, ElementTree
 
 from meshd.base.intake.columns import UnreadColumns, is_unit_column, unit_beside
 from meshd.base.intake.coordinates import CoordinateColumns, find_coordinates
+from meshd.base.intake.dates import with_iso_dates
 from meshd.base.intake.no_readings import (
     NoReading,
     SkippedRows,
@@ -29,6 +30,7 @@ from meshd.base.intake.no_readings import (
 )
 from meshd.base.intake.places import parse_point
 from meshd.base.intake.tables import TableRow, read_table
+from meshd.base.intake.zones import IN_ZONE
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.adapters.user_files import read_user_text
 from meshd.orbits.sky import GroundStation
@@ -47,7 +49,6 @@ from sim.research.inputs import (
     parse_quantity,
     reading,
     unit_of,
-    with_iso_dates,
 )
 from sim.research.time_columns import TimeColumns, find_time, second_column
 from sim.research.tracks import Track
@@ -81,6 +82,9 @@ _TIMES = (
 
 _OTHER_TIME = r"\w+_(DATE_?)?TIME(_?STAMP)?(_UTC)?|TS?"
 """Pattern for the name of a column that holds the time if no other column can."""
+
+_ZONED_TIME = f"({_TIME}|{_OTHER_TIME}){IN_ZONE}"
+"""Pattern for the name of a time column that may end in a zone, as `time (UTC+2)` does."""
 
 _LATITUDE = r"LAT(ITUDE)?(_DEG\w*)?"
 """Pattern for the name of the latitude column."""
@@ -343,7 +347,7 @@ class _Layout(NamedTuple):
     vehicle: str
 
 
-def _layout_of(row: TableRow) -> _Layout:
+def _layout_of(row: TableRow, notes: Counter[str]) -> _Layout:
     names = [name for name in row.cells if not is_unit_column(name)]
 
     def matching(patterns: Iterable[str]) -> tuple[str, ...]:
@@ -357,8 +361,11 @@ def _layout_of(row: TableRow) -> _Layout:
     axes = find_coordinates(tuple(row.header)) or ()
     taken = {row.header[position] for axis in axes for position in axis.positions}
     time = next(iter(matching(_TIMES)), "") or only_column_like(names, _OTHER_TIME, "the time")
+    time = time or second_column(names) or only_column_like(names, _ZONED_TIME, "the time")
+    time_columns, zone_notes = find_time(time, [row.cells], taken).with_stated_zone(row)
+    notes.update(dict.fromkeys(zone_notes, 0))
     return _Layout(
-        time=find_time(time or second_column(names), [row.cells], taken),
+        time=time_columns,
         axes=axes,
         altitudes=matching(_ALTITUDES),
         altitude_unit="ft" if is_in_feet else "m",
@@ -367,7 +374,7 @@ def _layout_of(row: TableRow) -> _Layout:
 
 
 def _is_header(names: list[str]) -> bool:
-    has_time = column_like(names, "|".join((*_TIMES, _OTHER_TIME))) or second_column(names)
+    has_time = column_like(names, "|".join((*_TIMES, _ZONED_TIME))) or second_column(names)
     return bool(has_time and (find_coordinates(tuple(names)) or "POSITION" in names))
 
 
@@ -418,7 +425,7 @@ def _fixes_of(rows: Iterable[TableRow], unit: str, notes: Counter[str]) -> list[
             cells_of(row)
             if layout is None or row.headings is not headings:
                 headings = row.headings
-                layout = _layout_of(row)
+                layout = _layout_of(row, notes)
             if len(fixes) < _SAMPLE_ROWS or "UNIT" in row.cells or "UNITS" in row.cells:
                 _record_columns(row, layout, unread)
             if fix := _fix_in(row, layout, where, notes):

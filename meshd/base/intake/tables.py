@@ -32,6 +32,10 @@ _DECIMAL_COMMA = re.compile(r"[+-]?\d*,\d+([eE][+-]?\d+)? ?°? ?[NSEW]?", re.ASC
 
 _COMMENT = re.compile(r"#(?!\d|N/A|[\w/]+[!?])")
 """Pattern for the start of a comment row. It excludes names like "#1" and errors like "#REF!"."""
+
+_COMMENT_LINE = re.compile(rf'\n"?({_COMMENT.pattern}.*)')
+"""Pattern for a whole comment row, which it captures, with the line break before it."""
+
 _DECIMAL_POINT = re.compile(r"[+-]?\d*\.\d+", re.ASCII)
 """Pattern for a number with a decimal point."""
 
@@ -64,6 +68,8 @@ class TableRow(NamedTuple):
     """The normalised headings in order, including those that are repeated or empty."""
     values: Sequence[str] = ()
     """The text of each cell, in the order of `header`. Empty cells at the end may be absent."""
+    remarks: Sequence[str] = ()
+    """The title lines and comments of the whole table, which may name its time zone."""
 
 
 def read_table(
@@ -80,14 +86,18 @@ def read_table(
     Raises:
         InputError: "bad-csv" if there is no header or, during iteration, if the CSV is malformed.
     """
-    lines = io.StringIO(plain_blanks(text))
+    text = plain_blanks(text)
+    lines = io.StringIO(text)
+    titles: list[str] = []
     for number, line in enumerate(islice(lines, TITLE_LINES_MAX), start=1):
         for delimiter in DELIMITERS:
             headings = split_row(line[:HEADER_CHARS_MAX], delimiter)
             if len(headings) > 1 and is_header(_columns(headings)):
                 marks = cache(partial(_decimal_marks, lines.getvalue, lines.tell(), delimiter))
                 plain = partial(_plain, decimal_marks=marks) if has_numbers else str
-                return _rows(lines, delimiter, headings, number, is_header, plain)
+                remarks = (*titles, *_COMMENT_LINE.findall(text, lines.tell() - 1))
+                return _rows(lines, delimiter, headings, number, is_header, plain, remarks)
+        titles.append(line[:HEADER_CHARS_MAX])
     raise InputError("bad-csv", f"no row names its columns; {describe(text)}")
 
 
@@ -108,6 +118,7 @@ def _rows(
     above: int,
     is_header: Callable[[list[str]], bool],
     plain: Callable[[str], str],
+    remarks: Sequence[str],
 ) -> Iterator[TableRow]:
     reader = csv.reader(chain(lines, "\n"), delimiter=delimiter, skipinitialspace=True)
     line = above + 1
@@ -127,13 +138,14 @@ def _rows(
                 width = _width(header)
                 continue
             if len(cells) >= width and not any(cells[len(header) :]):
-                yield TableRow(begin, _by_column(header, cells), "", headings, header, cells)
+                yield TableRow(
+                    begin, _by_column(header, cells), "", headings, header, cells, remarks
+                )
             elif line > begin + 1:
                 raise InputError("bad-csv", f"line {begin}: not CSV: a quote is not closed")
             else:
-                yield TableRow(
-                    begin, {}, f"{len(cells)} columns where the first row has {len(header)}"
-                )
+                fault = f"{len(cells)} columns where the first row has {len(header)}"
+                yield TableRow(begin, {}, fault, values=cells, remarks=remarks)
     except csv.Error as error:
         raise InputError("bad-csv", f"line {line}: not CSV: {error}") from None
 

@@ -18,8 +18,10 @@ A station stays restricted to booked passes when its last booking has ended or i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from statistics import median_low
 from typing import NamedTuple
 
@@ -45,6 +47,17 @@ PLACES_NAMED = 5
 """Maximum number of lines that one message names."""
 
 
+class RowUse(Enum):
+    """What a row can be used for, according to its status."""
+
+    EITHER = auto()
+    """The row books or cancels its pass, as the operator asks."""
+    BOOK = auto()
+    """The provider lists the pass as rented, so a list of cancellations leaves it booked."""
+    CANCEL = auto()
+    """The pass is not rented, so a list of bookings skips it."""
+
+
 class BookingRow(NamedTuple):
     """A booking as a file states it, with sites that have not been looked up yet."""
 
@@ -56,9 +69,12 @@ class BookingRow(NamedTuple):
     line: int = 0
     """The line in the file, counted from 1, or 0 if the file has entries instead."""
     entry: int = 0
-    """The position among the contacts of an HDTN plan, counted from 1, or else 0."""
+    """The position among the contacts of a JSON file, counted from 1, or else 0."""
     is_contact: bool = False
     """Whether the row comes from a contact plan, so that either site may be of either kind."""
+    status: str = ""
+    """The status as the provider writes it, or "" if the file has none."""
+    use: RowUse = RowUse.EITHER
 
     @property
     def place(self) -> str:
@@ -130,12 +146,10 @@ def check_bookings(
     result = checker.result
     result.refused += [*cancel.refused, *book.refused]
     result.warnings += [*cancel.warnings, *book.warnings]
-    for row, booking in checker.passes_of(cancel.rows):
-        checker.cancel(row, booking)
+    checker.cancel_all(cancel.rows, book.rows)
     for name in release:
         checker.release(sky.names[sky.index_of(name)])
-    for row, booking in checker.passes_of(book.rows):
-        checker.book(row, booking)
+    checker.book_all(book.rows)
     return checker.finish()
 
 
@@ -239,6 +253,61 @@ class _Checker:
     def _check_authority(self, station: str) -> None:
         if not self._may_change(station):
             raise InputError("not-entitled", f"the author has no authority over {station}")
+
+    def _known_passes(self, rows: Iterable[BookingRow]) -> set[BookedPass]:
+        """Return the passes that some rows name, without reporting the rows that name none."""
+        passes = set()
+        for row in rows:
+            with suppress(InputError, NotFound):
+                if booking := self._pass_of(row):
+                    passes.add(booking)
+        return passes
+
+    def cancel_all(self, rows: Sequence[BookingRow], to_book: Sequence[BookingRow]) -> None:
+        """Cancel the passes of some rows, except those that the provider lists as rented."""
+        rebooked = {row for row in to_book if row.status and row.use is RowUse.EITHER}
+        kept = dict.fromkeys(row for row in rows if row.use is RowUse.BOOK or row in rebooked)
+        for row in kept:
+            self._note(f"passes with the status {row.status} are not cancelled", row)
+        rented = self._known_passes(kept)
+        for row, booking in self.passes_of([row for row in rows if row not in kept]):
+            if row.use is RowUse.CANCEL and not self._is_held(booking, rented):
+                self._note(
+                    "passes that are not booked, or are rented anew, need no cancelling", row
+                )
+                continue
+            if row.status and row.use is RowUse.EITHER:
+                self._note(f"passes are to be cancelled although their status is {row.status}", row)
+            self.cancel(row, booking)
+
+    def book_all(self, rows: Sequence[BookingRow]) -> None:
+        """Book the passes that are rented, and warn of the others."""
+        passes = self.passes_of([row for row in rows if row.use is not RowUse.CANCEL])
+        for row, booking in passes:
+            self.book(row, booking)
+        rented = {booking for _, booking in passes}
+        for row in rows:
+            if row.use is RowUse.CANCEL:
+                self._skip(row, rented)
+
+    def _skip(self, row: BookingRow, rented: set[BookedPass]) -> None:
+        """Warn of a pass that is not rented, and restrict its station, which would else use it."""
+        self._note(f"passes with the status {row.status} are not rented, and are skipped", row)
+        if any(self._is_held(each, rented) for each in self._known_passes([row])):
+            self._note("skipped passes stay booked until you give them to --cancel-bookings", row)
+        with suppress(InputError, NotFound):  # a provider also lists stations that the mesh lacks
+            site = self._site(row.station)
+            name = self._sky.names[site]
+            is_open = self._sky.kinds[site] == "ground" and name not in self._sky.booked.stations
+            if is_open and self._may_change(name):
+                self._rules[name] = True
+
+    def _is_held(self, booking: BookedPass, rented: set[BookedPass]) -> bool:
+        """Return whether a pass overlaps a booking of its sites that is neither over nor rented."""
+        return any(
+            each.satellite == booking.satellite and each.finish > self._at and each not in rented
+            for each in _overlapping(self._held.get(booking.station, {}), booking)
+        )
 
     def cancel(self, row: BookingRow, booking: BookedPass) -> None:
         """Cancel the booking that has exactly these sites and times."""

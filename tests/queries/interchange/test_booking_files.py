@@ -9,7 +9,7 @@ import pytest
 from meshd.base.intake.text import Document
 from meshd.host.offline import OfflineSource, offline_links, offline_routes
 from meshd.orbits.contacts import LinkPolicy, build_plan
-from meshd.orbits.contacts.booking_check import with_bookings
+from meshd.orbits.contacts.booking_check import BookingRow, with_bookings
 from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.orbits.sky.stations import GroundStation
 from meshd.queries.interchange.bookings import read_bookings
@@ -38,7 +38,7 @@ def read(text, reference=None):
     ],
 )
 def test_a_table_gives_its_times_in_utc(text):
-    row = ("Oslo", "sat 1", NOON, NOON + 10 * MINUTE, "f", 2, 0, False)
+    row = BookingRow("Oslo", "sat 1", NOON, NOON + 10 * MINUTE, "f", 2, 0, False)
     assert read(text) == ((row,), (), ())
 
 
@@ -50,7 +50,7 @@ def test_a_table_gives_its_times_in_utc(text):
         ("Oslo,,2026-07-06 12:00,2026-07-06 12:10,,", "has no satellite"),
         ("Oslo,a,2026-07-06 12:00", "3 columns"),
         ("Oslo,a,2026-07-06 12:00,2026-07-06 12:10,CET,", "must be in UTC"),
-        ("Oslo,a,2026-07-06 12:00,2026-07-06 12:10,UTC,CANCELLED", "its status is"),
+        ("Oslo,a,2026-07-06 12:00,2026-07-06 12:10,UTC,MAYBE", "its status is 'MAYBE'"),
     ],
 )
 def test_a_doubtful_row_is_refused_with_its_line(row, reason):

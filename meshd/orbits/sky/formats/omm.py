@@ -11,9 +11,11 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain, islice
 from typing import Any, TypeAlias
 
 from meshd.base.intake.tables import read_table
+from meshd.base.intake.zones import is_utc, zone_in_remarks
 from meshd.orbits.sky.elements import (
     Catalog,
     Elements,
@@ -108,7 +110,16 @@ def parse_omm_csv(text: str, rules: int = SKY_RULES) -> Catalog:
     Raises:
         InputError: "bad-csv" for a malformed table, or "empty-catalog" if no row is usable.
     """
-    return _catalog(_csv_messages(text), rules)
+    key_columns = {"MEAN_MOTION", *(f"{prefix}1" for prefix in _TLE_KEYS)}
+    rows = read_table(text, lambda header: not key_columns.isdisjoint(header))
+    first = list(islice(rows, 1))
+    catalog = _catalog(((row.line, row.fault or row.cells) for row in chain(first, rows)), rules)
+    zone = zone_in_remarks(line for row in first for line in row.remarks)
+    if not zone or is_utc(zone):
+        return catalog
+    # Converting the epochs would give this node other orbits than nodes of earlier releases.
+    warning = f"it names the time zone {zone!r}, but epochs without an offset are read as UTC"
+    return replace(catalog, cautions=(f"{warning}; convert them if they are not",))
 
 
 def _catalog(messages: Iterable[Message], rules: int, place: str = "") -> Catalog:
@@ -228,12 +239,6 @@ def _kvn_messages(text: str) -> Iterator[Message]:
         fields.add(key, value)
     if fields:
         yield begin, fields
-
-
-def _csv_messages(text: str) -> Iterator[Message]:
-    key_columns = {"MEAN_MOTION", *(f"{prefix}1" for prefix in _TLE_KEYS)}
-    for row in read_table(text, lambda header: not key_columns.isdisjoint(header)):
-        yield row.line, row.fault or row.cells
 
 
 # --- from fields to elements ---------------------------------------------------------------------
