@@ -48,7 +48,7 @@ PLACES_NAMED = 5
 
 
 class RowUse(Enum):
-    """What a row can be used for, according to its status."""
+    """The actions that the status of a row allows: booking its pass, cancelling it, or both."""
 
     EITHER = auto()
     """The row books or cancels its pass, as the operator asks."""

@@ -81,7 +81,7 @@ def parse_aws_listing(text: str) -> AwsListing | None:
     if '"contacts"' in text or not re.search(r'"(contactList|satellites)"\s*:', text):
         return None
     try:
-        return msgspec.json.decode(text, type=AwsListing)
+        return msgspec.json.decode(text, type=AwsListing, strict=False)
     except (msgspec.DecodeError, RecursionError) as error:
         problem = f"this is not a list as AWS Ground Station prints it: {error}"
         raise InputError("bad-bookings", f"{problem}; save each list unchanged in a file") from None

@@ -88,7 +88,7 @@ def table_bookings(file: str, text: str, reference: Instant | None) -> BookingLi
     filled = {name for row in table for name, cell in row.cells.items() if cell}
     layouts = {
         header: _layout([name for name in header if name in filled])
-        for header in {tuple(row.header) for row in table}
+        for header in dict.fromkeys(tuple(row.header) for row in table)
     }
     rows = []
     refused = []
@@ -181,6 +181,9 @@ class _RowReader:
 
     def _instant(self, value: str, date_column: str, days_later: int = 0) -> Instant:
         text = self._required(value)
+        is_date_column = self._layout[value] == self._layout[date_column]
+        if is_date_column and ":" not in text and not text.isdigit():
+            raise InputError("bad-time", f"its {value} has no time of day; add '{value} time'")
         if _TIME_OF_DAY.match(text):
             midnight = booking_instant(self._required(date_column))
             if midnight % DAY:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import re
 
-from meshd.base.durations import parse_duration
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.zones import rules_of, utc_offset
-from meshd.orbits.sky.timescale import parse_time
+from meshd.orbits.sky.timescale import parse_duration, parse_time
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
 
@@ -65,10 +64,11 @@ def booking_length(text: str, unit: str) -> Duration:
         spelled = "{}h{}m{}s".format(*clock.groups())
     elif text.startswith("PT"):
         spelled = text.removeprefix("PT").lower()
-    elif re.fullmatch(r"[1-9]\d?,\d{3}", text):
-        raise InputError("bad-time", f"the comma in the duration {text} is ambiguous; omit it")
-    elif unit and re.fullmatch(r"\d+([.,]\d+)?", text):
-        spelled = text.replace(",", ".") + unit
+    elif unit in ("s", "ms") and re.fullmatch(r"[1-9]\d?[.,]\d{3}", text):
+        problem = f"the separator in the duration {text} may mark decimals or thousands"
+        raise InputError("bad-time", f"{problem}; write a whole number without one")
+    elif unit and re.fullmatch(r"\d{1,12}([.,]\d+)?([eE][+-]?\d\d?)?", text):
+        spelled = f"{float(text.replace(',', '.')):.9f}{unit}"
     elif re.fullmatch(r"[\d.,:]+", text):
         advice = "write 8m or 00:08:00, or numbers below a heading such as 'duration (s)'"
         raise InputError("bad-time", f"the duration {text[:60]} has no clear unit; {advice}")

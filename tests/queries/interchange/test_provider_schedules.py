@@ -55,6 +55,7 @@ def table(title, headings, cells):
         ("", "Start Time (UTCG),Duration (sec)", "28 Jun 2026 12:33:00.000,480.000"),
         ("", "start,duration_min", '"June 28, 2026 12:33 PM",8'),
         ("", "start,duration", "1782649980,00:08:00"),
+        ("Sorted by start time, then end time", "start,duration_s", "1782649980,4.8E+02"),
         ("", "date,start,end", "28.06.2026,12:33,12:41"),
         ("", "start date,start time,end date,end time", "6/28/2026,12:33,6/28/2026,12:41"),
         ("Times in UTC+11:25", "date,start,end", "2026-06-28,23:58,00:06"),
@@ -79,6 +80,8 @@ def test_each_layout_gives_the_same_pass(title, headings, cells):
         ("", "start (Europe/Oslo),duration", "2026-10-25 02:30,8m", "clocks"),
         ("", "start,duration", "2026-06-28 12:33,8", "no clear unit"),
         ("", "start,duration", "2026-06-28 12:33,08:00", "no clear unit"),
+        ("", "start,duration (s)", "2026-06-28 12:33,1.200", "decimals or thousands"),
+        ("", "start date,hour,duration", "2026-06-28,12:33,8m", "no time of day"),
         ("", "start,end", "12:33,12:41", "no start date"),
     ],
 )
