@@ -162,7 +162,6 @@ def _period(
     format_: str, context: OfflineContext, start: str | None, duration: str | None
 ) -> tuple[Instant, Instant]:
     """Parse --at and --for. In an imported plan they count from its zero, as its contacts do."""
-    from meshd.orbits.sky import parse_time
     from meshd.queries.answer import links_span
 
     if context.imported is None:
@@ -170,7 +169,7 @@ def _period(
         return begin, begin + links_span(duration or "10m")
     zero = context.imported.notation.zero
     default = context.now if format_ == "graphml" else zero
-    begin = parse_time(start, zero) if start else default
+    begin = context.at(start) if start else default
     end = context.end_of(begin, links_span(duration)) if duration else context.imported.plan.end
     return begin, end
 

@@ -17,13 +17,12 @@ from typing import Annotated, Any, get_type_hints
 
 import typer
 
-from meshd.base.sizes import parse_mebibytes
+from meshd.base.units import parse_mebibytes, parse_seconds
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     JobId,
     Reuse,
 )
-from meshd.cli.output import parse_seconds
 from meshd.host.jobfiles.schema import Job
 from meshd.host.jobfiles.validate import setting_faults, work_faults
 from protocols.bounds import SLOTS_MAX, WORK_S_MAX

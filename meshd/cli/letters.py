@@ -13,8 +13,9 @@ from typing import Annotated, BinaryIO
 
 import typer
 
+from meshd.base.units import parse_seconds
 from meshd.cli.connect import NodeName
-from meshd.cli.output import Columns, Home, Json, format_bytes, parse_seconds, print_records
+from meshd.cli.output import Columns, Home, Json, format_bytes, print_records
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning

@@ -13,6 +13,8 @@ from typing import Annotated, Any, TypeAlias
 import typer
 
 from meshd.base.escaping import for_terminal
+from meshd.base.units import parse_number_or_seconds
+from meshd.base.units import parse_seconds as parse_seconds
 from meshd.host.adapters.atomic_file import replacing_file, unwritable_error
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.terminal import print_json, print_line, print_status
@@ -113,26 +115,17 @@ Start: TypeAlias = Annotated[
     str | None,
     typer.Option(
         "--at",
-        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. In an imported "
+        "plan, +20m counts as the plan's own times do. Default: now.",
     ),
 ]
-
-
-def parse_seconds(text: str) -> float:
-    """Parse a duration such as 90s or 5m into seconds."""
-    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-
-    return parse_duration(text) / 1e9
 
 
 def seconds_between(least: float, most: float) -> Callable[[str], float]:
     """Return the parser of an option that takes a duration such as 500ms, or bare seconds."""
 
     def parse(text: str) -> float:
-        try:
-            seconds = float(text)
-        except ValueError:
-            seconds = parse_seconds(text)
+        seconds = parse_number_or_seconds(text)
         if not least <= seconds <= most:
             raise typer.BadParameter(f"{text} is not between {least:g} and {most:g} seconds")
         return seconds

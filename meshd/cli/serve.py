@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.base.sizes import parse_mebibytes
+from meshd.base.units import parse_mebibytes
 from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
 from meshd.cli.scratch_folder import scratch_folder

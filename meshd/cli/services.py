@@ -13,6 +13,7 @@ from urllib.parse import quote
 import msgspec
 import typer
 
+from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_service
 from meshd.cli.job_options import (
     ContainerOptions,
@@ -22,7 +23,6 @@ from meshd.cli.output import (
     Columns,
     Home,
     Json,
-    parse_seconds,
     print_fields,
     print_outcome,
     print_records,

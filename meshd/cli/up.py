@@ -89,7 +89,7 @@ SETTINGS: dict[str, Any] = {
     "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
     "the daemon's own Python and those on its PATH.",
     "environments_max_mb": "Disk space for the cached Python environments and unpacked images of "
-    "jobs, in MiB. Default: 8192.",
+    "jobs, such as 20G, or in MiB. Default: 8192.",
     "sandbox": "Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
     "strict (only their own folder, and no network) or off. Default: basic, or off in a home of "
     "release 0.1.0 or 0.2.0.",
@@ -125,8 +125,8 @@ SETTINGS: dict[str, Any] = {
     "link": "Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
     "pass_tolerance": "Dial and use the link of a pass for this long before and after its "
     "predicted time, at most 5m; 0s keeps links exactly to the plan. Default: 3m.",
-    "blobs_max_mb": "Disk space for stored files (blobs), in MiB. Default: half of the space that "
-    "would be free without them, and at least 2048.",
+    "blobs_max_mb": "Disk space for stored files (blobs), such as 20G, or in MiB. Default: half "
+    "of the space that would be free without them, and at least 2048.",
     "files_max_age": "Remove this node's published files at this age, such as 30d. Default: never.",
     "files_max_mb": "Remove the oldest of this node's published files while they take more than "
     "this many MiB. Default: no file is removed to make room.",
@@ -143,7 +143,7 @@ SETTINGS: dict[str, Any] = {
     "Default: in a closed mesh, only the job's user may.",
     "log_json": "Write daemon.log as JSON lines instead of text. Default: text.",
     "record": "Record all of the daemon's events in this file, for `meshsim replay`.",
-    "record_max_mb": "File size at which --record stops recording, in MB. Default: 1024.",
+    "record_max_mb": "File size at which --record stops recording, in MiB. Default: 1024.",
 }
 """The fields of `Config` that have a flag, each with its help text or with a shared option."""
 
@@ -208,6 +208,8 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 def _option(key: str, hint: Any, help: str) -> Any:
     """Declare the option for a setting. `load_config` checks its value and supplies its default."""
     kind = next((each for each in (bool, int, float) if hint in (each, each | None)), str)
+    if key.endswith("_mb"):  # A size may have a unit, as in 2G.
+        kind = str
     name = key.replace("_", "-")
     flag = f"--{name}/--no-{name}" if kind is bool else f"--{name}"
     return Annotated[(list[str] if key in LISTS else kind) | None, typer.Option(flag, help=help)]

@@ -9,7 +9,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from meshd.base.sizes import BLOCK_BYTES
+from meshd.base.units import BLOCK_BYTES
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import Cid
 

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from meshd.base.distribution import installed_version
-from meshd.base.durations import parse_duration
 from meshd.base.intake.functions import UserFunction
 from meshd.base.python_version import python_platform
+from meshd.base.units import parse_duration
 from meshd.base.waits import Pace
 from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, WorkerPort

@@ -19,6 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from meshd.base.intake.places import name_of_place
+from meshd.base.units import parse_bytes
 from meshd.core import ZonesWanted
 from meshd.daemon.api.schema import JsonObject, PredictedContact, RouteEnds
 from meshd.daemon.context import DaemonContext
@@ -38,7 +39,7 @@ from meshd.queries.answer import link_json, predict_links, route_answer
 from meshd.queries.lattice_predictor import LOOKAHEAD_NS, LatticePredictor
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.predictor import Pair, Predictor
-from meshd.queries.query import RouteQuery, parse_bytes
+from meshd.queries.query import RouteQuery
 from meshd.queries.region_capacity import Fleet, light_round_trips_ms
 from meshd.queries.scene.known_loads import count_zones, zone_loads
 from meshd.queries.scene.lattice import lattice_frame

@@ -17,7 +17,6 @@ import msgspec
 from msgspec import Meta
 
 from meshd.base.child_python import python_command
-from meshd.base.durations import parse_duration
 from meshd.base.intake.documents import (
     DocumentError,
     ParsedDocument,
@@ -26,11 +25,12 @@ from meshd.base.intake.documents import (
 from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
-from meshd.base.sizes import parse_mebibytes
+from meshd.base.units import parse_duration, parse_mebibytes
 from meshd.core.storage import Retention
 from meshd.host.adapters.address import host_and_port, split_address
 from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.setting_units import AGES, RETENTION_MAX_NS, respell_units
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
@@ -71,9 +71,6 @@ RIVALS = {
 
 PASS_TOLERANCE_MAX_NS = 5 * MINUTE
 """Largest accepted value of the setting `pass_tolerance`."""
-
-RETENTION_MAX_NS = 36_500 * 24 * HOUR
-"""Largest accepted value of the settings `files_max_age` and `results_max_age`."""
 
 MEMORY_MB_MIN = 16
 """Smallest accepted value of the setting `memory`, which is the lowest limit of a shard."""
@@ -329,7 +326,7 @@ def load_config(
     merged = {key: value for layer in layers for key, value in layer.items()}
     if predates_sandbox(home):
         merged.setdefault("sandbox", "off")
-    config = _convert(ParsedDocument(merged, source="the command line"))
+    config = _convert(ParsedDocument(merged, source="the command line"), is_stored=False)
     if faults := list(_merged_faults(config)):
         stored = [fault for fault in faults if fault.place[0] in layers[0]]
         lines = [fault.message for fault in faults if fault not in stored]
@@ -473,13 +470,17 @@ def check_key(key: str, source: str) -> None:
         raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
 
 
-def _convert(document: ParsedDocument) -> Config:
+def _convert(document: ParsedDocument, *, is_stored: bool = True) -> Config:
     """Return the settings of one source, or raise "bad-config" with all of its errors."""
     data = document.data
     for key in LISTS:
         if isinstance(data.get(key), str):
             data[key] = [data[key]] if data[key] else []
-    faults = shape_faults(data, Config, strict=False)
+    faults = respell_units(document, is_stored=is_stored)
+    unread = {fault.place for fault in faults}
+    faults += [
+        each for each in shape_faults(data, Config, strict=False) if each.place not in unread
+    ]
     wrong = {fault.place[0] for fault in faults}
     config = msgspec.convert({key: data[key] for key in data.keys() - wrong}, Config, strict=False)
     for key, allowed in _out_of_range(config):
@@ -497,7 +498,7 @@ def _out_of_range(config: Config) -> Iterator[tuple[str, str]]:
     if not _is_within(lambda each: each.memory_mb, config, MEMORY_MB_MIN, MEMORY_MB_MAX):
         sizes = f"from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T"
         yield "memory", f"a size {sizes}, such as 8G, or that in MiB"
-    for key in ("files_max_age", "results_max_age"):
+    for key in AGES:
         age = getattr(config, key)
         if age and not _is_within(parse_duration, age, 1, RETENTION_MAX_NS):
             days = RETENTION_MAX_NS // (24 * HOUR)

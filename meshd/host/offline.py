@@ -166,7 +166,7 @@ class OfflineContext:
     names: tuple[str, ...]
     """Canonical site names of the places passed to `OfflineSource.open`, in the same order."""
     now: Instant
-    """The default start time of a query, and the base for relative times such as +20m."""
+    """The default start time of a query. With a constellation, +20m also counts from it."""
     loaded: LoadedSky | None = field(default=None, repr=False)
     """The constellation, or None for an imported plan."""
     policy: LinkPolicy | None = None
@@ -183,8 +183,12 @@ class OfflineContext:
         return _lattice(self.loaded.sky, self.policy)
 
     def at(self, text: str | None) -> Instant:
-        """Parse a time option such as `--at`, returning `now` if it was not given."""
-        return parse_time(text, self.now) if text else self.now
+        """Parse a time option such as `--at`, returning `now` if it was not given.
+
+        In an imported plan, +20m counts from the plan's zero, as the times of its contacts do.
+        """
+        zero = self.imported.notation.zero if self.imported else self.now
+        return parse_time(text, zero) if text else self.now
 
     def with_named_stations(self) -> OfflineContext:
         """Return a context with only the ground stations that the user named.

@@ -12,6 +12,7 @@ from itertools import pairwise
 
 import numpy as np
 
+from meshd.base.units import parse_bytes
 from meshd.orbits.contacts.explain import LinkGeometry, why_ended, why_unlinked
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.plan import WHOLE, ContactPlan
@@ -31,7 +32,7 @@ from meshd.queries.predictor import (
     TimelineAnswer,
     why_dark,
 )
-from meshd.queries.query import STICKY, RouteQuery, parse_bytes
+from meshd.queries.query import STICKY, RouteQuery
 from meshd.queries.rule_answers import RULE_STEP_NS, route_by_rule, timeline_by_rule
 from meshd.queries.scene.schema import RouteSpan
 from meshd.queries.sticky_path import route_over, sticky_timeline

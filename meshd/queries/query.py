@@ -5,10 +5,8 @@ A `Predictor` (`predictor.py`) answers a `RouteQuery`, for a command or for a da
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from decimal import Decimal
 
 import numpy as np
 
@@ -39,29 +37,6 @@ TRANSFER_WINDOW_NS = 40 * MINUTE
 
 This is as far ahead as a daemon plans.
 """
-
-BYTES_MAX = 10**18
-"""Largest transfer size that a query may specify."""
-
-_UNITS = {
-    "": 1,
-    "B": 1,
-    "kB": 10**3,
-    "MB": 10**6,
-    "GB": 10**9,
-    "TB": 10**12,
-    "PB": 10**15,
-    "EB": 10**18,
-    "KiB": 1 << 10,
-    "MiB": 1 << 20,
-    "GiB": 1 << 30,
-    "TiB": 1 << 40,
-    "PiB": 1 << 50,
-}
-"""Number of bytes in each unit that a size may have."""
-
-_SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([A-Za-z]*)")
-"""Pattern of a size: a decimal number, an optional space and an optional unit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,19 +182,3 @@ def _change_json(timeline: PathHistory, interval: PathInterval, why: str, step: 
         "rtt_end_ms": rtts[1],
         "why": why,
     }
-
-
-def parse_bytes(text: str) -> int:
-    """Parse a size such as `10GB`, `64 MiB` or `1500`, and return it in bytes.
-
-    Raises:
-        InputError: "bad-size" if the text is not a size from 1 to `BYTES_MAX` bytes.
-    """
-    match = _SIZE.fullmatch(text.strip())
-    unit = _UNITS.get(match[2]) if match else None
-    size = round(Decimal(match[1]) * unit) if match and unit else 0
-    if not 0 < size <= BYTES_MAX:
-        units = ", ".join(_UNITS)[2:]
-        message = f"{text!r} is not a valid size; write 1500, 64MiB or 10GB (units: {units})"
-        raise InputError("bad-size", message)
-    return size

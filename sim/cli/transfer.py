@@ -81,8 +81,8 @@ def transfer(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
+    from meshd.base.units import parse_bytes
     from meshd.host.offline import OfflineSource
-    from meshd.queries.query import parse_bytes
     from sim.research.inputs import parse_rate
     from sim.research.transfer.planner import WORK_US, open_transfer, plan_transfer
 

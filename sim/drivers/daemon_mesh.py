@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import trio
 from msgspec.structs import replace
 
-from meshd.base.durations import parse_offset
+from meshd.base.units import parse_offset
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import protocols
-from meshd.base.durations import parse_offset
+from meshd.base.units import parse_offset
 from meshd.core import SendFrame
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.restore import declare_restored

@@ -167,8 +167,7 @@ def open_study(
     length = links_span(duration)
     context = source.open(places, allow_lattice=allow_lattice)
     _check_modelled(context)
-    start = _first_instant(context)
-    start = parse_time(at, start) if at else start
+    start = replace(context, now=_first_instant(context)).at(at)
     start += -start % MILLISECOND  # the recorded command has millisecond precision
     context.report_source(start, length)
     return Study(context, start, context.end_of(start, length))

@@ -343,6 +343,6 @@ def test_a_daemon_with_a_sky_resolves_names_of_satellites(tmp_path: Path) -> Non
         absent = meshd("ping", "iridium-1-1", home=home)
         assert_refused(absent, 4, "unknown-node")
         assert "no node there is known yet" in absent.err
-        assert_refused(meshd("links", "--for", "2 hours", home=home), 2, "bad-duration")
+        assert_refused(meshd("links", "--for", "2 parsecs", home=home), 2, "bad-duration")
     finally:
         assert meshd("down", home=home).code == 0

@@ -9,7 +9,10 @@ from pathlib import Path
 import pytest
 
 from meshd.cli.export import FORMATS, export
+from meshd.host.offline import OfflineSource
+from meshd.orbits.sky import format_time
 from meshd.queries.answer import ROUTE_EDGES_MAX
+from sim.research.study import open_study
 from tests.cli.conftest import meshd
 
 PLAN = """\
@@ -71,6 +74,15 @@ def test_every_option_changes_the_export_of_a_plan_or_is_refused(format_: str, p
 def test_a_plan_is_cut_to_the_period(plan: str, options: tuple[str, ...], spans: object) -> None:
     contacts = json.loads(meshd("export", "hdtn", "--plan", plan, *options).out)["contacts"]
     assert [(each["startTime"], each["endTime"]) for each in contacts] == spans
+
+
+@pytest.mark.long
+def test_every_command_counts_from_the_zero_of_the_plan(plan: str) -> None:
+    options = ("--plan", plan, "--at", "+650s", "--json")
+    expected = "2026-01-01T00:10:50.000Z"
+    assert meshd("route", "10", "20", *options).json["at"] == expected
+    assert meshd("links", "10", *options).json["from"] == expected
+    assert format_time(open_study(OfflineSource(None, None, plan), at="+650s").start) == expected
 
 
 def test_a_period_without_contacts_is_refused(plan: str) -> None:

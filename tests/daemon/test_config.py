@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.base.durations import parse_duration
+from meshd.base.units import parse_duration
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.config import Config, load_config
 from meshd.routing.tolerances import PASS_TOLERANCE_NS

@@ -421,7 +421,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Write it as `2026-03-20T12:00:00Z` or `+20m`.",
         ),
         "bad-duration": (
-            "The duration is malformed, or longer than one query may cover.",
+            "The duration is malformed, ambiguous like `6M`, or longer than one query may cover.",
             "Write it as `90s`, `20m` or `1h`.",
         ),
         "bad-window": (

@@ -46,9 +46,11 @@ def anchor(heading: str) -> str:
 def with_units(value: float, unit: str) -> str:
     """Format a limit in a readable unit, such as 65,536 bytes as "64 KiB" or 6e9 ns as "6 s"."""
     if unit == "bytes":
-        for size, name in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
-            if value >= 1 << size and value * 100 % (1 << size) == 0:
-                return f"{value / (1 << size):,g} {name}"
+        binary = [(1 << 10 * power, f"{prefix}iB") for power, prefix in enumerate("KMGTPE", 1)]
+        decimal = [(1_000**power, f"{prefix}B") for power, prefix in enumerate("GTPE", 3)]
+        for size, name in sorted(binary + decimal, reverse=True):
+            if value >= size and value * 100 % size == 0:
+                return f"{value / size:,.15g} {name}"
     if unit in ("s", "ns"):
         seconds = value / 10**9 if unit == "ns" else value
         for length, name in ((86_400, "days"), (3_600, "h"), (60, "min"), (1, "s")):

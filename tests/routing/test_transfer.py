@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.base.units import parse_bytes
 from meshd.orbits.contacts import ContactPlan, plan_from_contacts
 from meshd.queries.plan_predictor import transfer_json
-from meshd.queries.query import parse_bytes
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 

@@ -6,6 +6,7 @@ from functools import reduce
 
 import trio
 
+from meshd.base.units import is_duration
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.access.owners import Owners
 from meshd.daemon.api.schema.usage import JobUsage, UsageReport, UsageRequest, UsageTotals
@@ -110,9 +111,10 @@ def _instant(key: str, text: str, now: Instant) -> Instant:
     try:
         if word == "now":
             return now
-        is_duration = word[:1].isdigit() and word[-1].lower() in "smhd"
-        at = now - parse_duration(word) if is_duration else parse_time(word, now)
-    except (InputError, ValueError):
+        at = now - parse_duration(word) if is_duration(word) else parse_time(word, now)
+    except (InputError, ValueError) as error:
+        if isinstance(error, InputError) and is_duration(word.lstrip("+-")):
+            raise InputError("bad-time", f"{key}: {error.message}") from None
         forms = "write a duration such as 24h or 30d, a date, or a time as 2026-06-28T12:00:00Z"
         raise InputError("bad-time", f"{key}: {text!r} is not a time; {forms}") from None
     return min(max(at, 0), _LATEST)

@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from meshd.base.sizes import BLOCK_BYTES
+from meshd.base.units import BLOCK_BYTES
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 

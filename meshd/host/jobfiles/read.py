@@ -33,6 +33,7 @@ from meshd.host.jobfiles.named_files import (
 )
 from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, parse_job_document
 from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
+from meshd.host.jobfiles.quantities import with_plain_numbers
 from meshd.host.jobfiles.region import region_faults, region_warnings
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.validate import content_faults, setting_faults, work_faults
@@ -109,8 +110,9 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
         InputError: "bad-job-file", or "missing-file" if missing files are the only errors. The
             message lists every error with its line.
     """
-    data = document.data
-    faults = shape_faults(data, Job)
+    data, faults = with_plain_numbers(document.data)
+    unread = {fault.place for fault in faults}
+    faults += [fault for fault in shape_faults(data, Job) if fault.place not in unread]
     job = None
     patterns: tuple[str, ...] = ()
     if isinstance(data, dict):

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from meshd.base.sizes import BLOCK_BYTES
+from meshd.base.units import BLOCK_BYTES
 from meshd.core import BlobStored, OpenBlob
 from meshd.core.blob_ledger import footprint
 from meshd.host.adapters.blob_store import BlobStore, name_file

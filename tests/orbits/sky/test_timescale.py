@@ -112,7 +112,7 @@ def test_durations(text: str, length: int) -> None:
     assert parse_duration(text) == length
 
 
-@pytest.mark.parametrize("text", ["", "s", "20", "-5s", "5 m", "1e3s", "nan", "5y"])
+@pytest.mark.parametrize("text", ["", "s", "20", "-5s", "5 M", "1e3s", "nan", "5x"])
 def test_bad_durations_are_refused(text: str) -> None:
     with pytest.raises(InputError) as caught:
         parse_duration(text)

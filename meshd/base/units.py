@@ -1,0 +1,199 @@
+"""Parses all durations and sizes that users write, such as `1h30m`, `30 days`, `2G` or `100kB`.
+
+`docs/reference/units.md` describes the spellings. Arithmetic is exact, without floats.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from fractions import Fraction
+
+from protocols.errors import InputError
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
+
+TEXT_LENGTH_MAX = 200
+"""Maximum number of characters in a duration or a size, so that its value fits in a float."""
+
+_NUMBER = r"\d+(?:\.\d+)?|(?<![\w.])\.\d+"
+"""Pattern of a decimal number without a sign or an exponent."""
+
+# --- durations ------------------------------------------------------------------------------------
+
+_DAY = 24 * HOUR
+"""Nanoseconds in a day."""
+
+MONTH = 30 * _DAY
+"""Nanoseconds in a month. A duration has no start date, so every month has 30 days."""
+
+_TIME_NAMES = {
+    1: "ns nsec nanos nanosecond nanoseconds",
+    1_000: "us \u03bcs usec micros microsecond microseconds",
+    MILLISECOND: "ms msec millis millisecond milliseconds",
+    SECOND: "s sec secs second seconds",
+    MINUTE: "m min mins minute minutes",
+    HOUR: "h hr hrs hour hours",
+    _DAY: "d day days",
+    7 * _DAY: "w wk wks week weeks",
+    MONTH: "mo month months",
+    365 * _DAY: "y yr yrs year years",
+}
+"""The names of each unit of time, by its length in nanoseconds."""
+
+TIME_UNITS = {name: length for length, names in _TIME_NAMES.items() for name in names.split()}
+"""Nanoseconds in each unit of time, by its case-folded name."""
+
+_TERM = re.compile(rf"({_NUMBER})\s*([^\W\d_]+)\s*")
+"""Pattern of one term of a duration, such as `30m`. It captures the number and the unit."""
+
+
+def parse_duration(text: str, ambiguous_unit_ns: Duration | None = None) -> Duration:
+    """Parse a duration such as `90s`, `1.5h`, `1h30m` or `30 days` into nanoseconds.
+
+    Args:
+        ambiguous_unit_ns: The length of an `M` that could mean minutes or months. By default such
+            a duration is refused.
+
+    Raises:
+        InputError: "bad-duration" if the text has another form, or is ambiguous.
+    """
+    if not (terms := _terms(text)):
+        advice = "write 90s, 20m, 2h, 1d or 1h30m (units: ns, us, ms, s, m, h, d, w, mo, y)"
+        raise InputError("bad-duration", f"not a duration: {text!r}; {advice}")
+    total = 0
+    for index, (number, unit) in enumerate(terms):
+        unit_ns = ambiguous_unit_ns if _may_be_months(terms, index) else TIME_UNITS[unit.casefold()]
+        if unit_ns is None:
+            advice = f"write {number}min for minutes, or {number}mo for months"
+            raise InputError("bad-duration", f"{text!r} is ambiguous: {advice}")
+        whole, _, decimals = number.partition(".")
+        total += int(whole + decimals) * unit_ns // 10 ** len(decimals)
+    return total
+
+
+def parse_offset(text: str) -> Duration:
+    """Parse a duration that may begin with a minus sign, as `parse_duration` does."""
+    size_ns = parse_duration(text.removeprefix("-"))
+    return -size_ns if text.startswith("-") else size_ns
+
+
+def parse_seconds(text: str) -> float:
+    """Parse a duration such as `90s` or `5m` into seconds, as `parse_duration` does."""
+    return parse_duration(text) / 1e9
+
+
+def parse_number_or_seconds(text: str) -> float:
+    """Parse a duration into seconds, and take a number without a unit as seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        return parse_seconds(text)
+
+
+def is_duration(text: str) -> bool:
+    """Return whether a text has the form of a duration, even if that is ambiguous."""
+    return bool(_terms(text))
+
+
+def portable_duration(text: str) -> str:
+    """Return a duration in a spelling that every release reads, which may be the given one."""
+    length_ns = parse_duration(text)
+    is_portable = re.fullmatch(r"(?ai)(\d+(\.\d+)?(ms|[smhd]))+", text)
+    return text if is_portable else spell_duration(length_ns)
+
+
+def spell_duration(length_ns: Duration) -> str:
+    """Write a duration exactly, in the largest of the units d, h, m, s and ms that suits it."""
+    for unit in ("d", "h", "m", "s", "ms"):
+        if length_ns % TIME_UNITS[unit] == 0:
+            return f"{length_ns // TIME_UNITS[unit]}{unit}" if length_ns else "0s"
+    return f"{length_ns // MILLISECOND}.{length_ns % MILLISECOND:06}".rstrip("0") + "ms"
+
+
+def _terms(text: str) -> list[tuple[str, str]]:
+    """Return the number and the unit of each term, or nothing if the text is not a duration."""
+    word = text.strip()
+    if len(word) > TEXT_LENGTH_MAX or _TERM.sub("", word):
+        return []
+    terms = _TERM.findall(word)
+    return terms if all(unit.casefold() in TIME_UNITS for _, unit in terms) else []
+
+
+def _may_be_months(terms: list[tuple[str, str]], index: int) -> bool:
+    """Return whether the unit of a term could mean months as well as minutes.
+
+    A capital M means months in systemd and in ISO 8601. The neighbouring terms can settle the
+    question, as in `1H30M` and `5M30S`, or raise it, as in `1y6m`.
+    """
+    unit = terms[index][1]
+    if unit not in ("m", "M"):
+        return False
+    lengths = [TIME_UNITS[name.casefold()] for _, name in terms]
+    if index:
+        return lengths[index - 1] > MONTH
+    return unit == "M" and not (len(terms) > 1 and lengths[1] < MINUTE)
+
+
+# --- sizes ----------------------------------------------------------------------------------------
+
+BLOCK_BYTES = 4_096
+"""Size of a disk block on common file systems. A file takes a whole number of blocks."""
+
+BYTES_MAX = 10**18
+"""Largest amount of data that a user may specify."""
+
+_SIZE = re.compile(rf"({_NUMBER})\s*(?:([KMGTPE])(i)?)?(B|bytes?)?", re.IGNORECASE)
+"""Pattern of a size. It captures the number, the prefix, the `i` of a binary one, and the `B`."""
+
+_POWERS = {prefix: power for power, prefix in enumerate(("", *"kmgtpe"))}
+"""The power of 1,000 or 1,024 for which each prefix of a size stands."""
+
+
+def parse_bytes(text: str, least: int = 1) -> int:
+    """Parse an amount of data such as `10GB`, `64 MiB`, `2G` or `1500` into bytes.
+
+    `GB` is decimal here, as the rates of links are. `GiB`, `Gi` and `G` are binary.
+
+    Raises:
+        InputError: "bad-size" if the text is not a size from `least` to `BYTES_MAX` bytes, or if it
+            ends in a small `b`, which may mean bits.
+    """
+    advice = "write 1500, 100kB, 64MiB or 10GB, up to 1EB"
+    if parts := _size_parts(text):
+        number, prefix, binary, suffix = parts
+        base = 1_000 if suffix and not binary else 1_024
+        size: int = round(Fraction(number) * base ** _POWERS[prefix.lower()])
+        if suffix == "b":
+            advice = f"b may mean bits or bytes: write {number}{prefix.upper()}{binary}B for bytes"
+        elif least <= size <= BYTES_MAX:
+            return size
+    raise InputError("bad-size", f"{text!r} is not a valid size; {advice}")
+
+
+def parse_mebibytes(text: str) -> int:
+    """Parse a limit on memory or disk space such as `512`, `100kB` or `2G`, rounded up to MiB.
+
+    Every prefix is binary here, as in Docker, and a number without a unit counts MiB.
+
+    Raises:
+        InputError: "bad-size" if the text is not a size.
+    """
+    if not (parts := _size_parts(text)):
+        raise InputError("bad-size", f"{text!r} is not a size; write 512, 512M or 2G")
+    number, prefix, _, suffix = parts
+    power = _POWERS[prefix.lower() if prefix or suffix else "m"]
+    return math.ceil(Fraction(number) * (1 << 10 * power) / (1 << 20))
+
+
+def portable_size(text: str) -> str:
+    """Return a limit in a spelling that every release reads, which may be the given one."""
+    size_mb = parse_mebibytes(text)
+    is_portable = re.fullmatch(r"(?ai)\d{1,12}(\.\d+)? ?([MGT]i?B?)?", text)
+    return text if is_portable else f"{size_mb}M"
+
+
+def _size_parts(text: str) -> tuple[str, ...]:
+    """Return the groups of `_SIZE`, or nothing if the text is not a size."""
+    word = text.strip()
+    match = _SIZE.fullmatch(word) if len(word) <= TEXT_LENGTH_MAX else None
+    return match.groups("") if match else ()

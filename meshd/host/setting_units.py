@@ -1,0 +1,101 @@
+"""Rewrites the durations and sizes among a daemon's settings, before they are validated.
+
+The results are spellings that every release reads, such as `180d` for `6 months`. Flags are saved
+in that form, so a home can still be rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from meshd.base.intake.documents import ParsedDocument
+from meshd.base.intake.key_faults import KeyFault
+from meshd.base.units import (
+    MONTH,
+    is_duration,
+    parse_duration,
+    parse_mebibytes,
+    portable_duration,
+    portable_size,
+    spell_duration,
+)
+from meshd.host.adapters.user_files import warn_once
+from protocols.errors import InputError
+from protocols.types import HOUR, MINUTE
+
+RETENTION_MAX_NS = 36_500 * 24 * HOUR
+"""Largest accepted value of the settings `files_max_age` and `results_max_age`."""
+
+AGES = ("files_max_age", "results_max_age")
+"""The settings that give the age at which data is deleted."""
+
+
+def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault]:
+    """Rewrite the durations and sizes of a document in place, and return their faults.
+
+    Args:
+        is_stored: Whether the settings come from config.toml or the environment. Nobody may be
+            present to correct those, so an ambiguous duration gets a warning instead of a fault.
+    """
+    faults = []
+    data = document.data
+    for key, value in data.items():
+        respell = partial(_duration, document, key, is_stored)
+        try:
+            if key == "link" and isinstance(value, list | tuple):
+                data[key] = [_link_rule(rule, respell) for rule in value]
+            elif not isinstance(value, str):
+                continue
+            elif key in (*AGES, "pass_tolerance"):
+                data[key] = respell(value)
+            elif key == "memory":
+                data[key] = _memory(value)
+            elif key.endswith("_max_mb"):
+                data[key] = _disk_space(value)
+        except InputError as error:
+            faults.append(KeyFault((key,), f"{key}: {error.message}"))
+    return faults
+
+
+def _duration(document: ParsedDocument, key: str, is_stored: bool, text: str) -> str:
+    """Respell a duration. A stored ambiguous age counts months, because deletion is final."""
+    try:
+        return portable_duration(text) if is_duration(text) else text
+    except InputError as error:
+        if not is_stored:
+            raise
+        length_ns = parse_duration(text, MONTH if key in AGES else MINUTE)
+        taken = spell_duration(min(length_ns, RETENTION_MAX_NS))
+        reason = ", so that nothing is deleted early" if key in AGES else ""
+        message = f"{key}: {error.message}; until then it counts as {taken}{reason}"
+        warn_once(document.located(document.line(key), message))
+        return taken
+
+
+def _link_rule(rule: Any, respell: Callable[[str], str]) -> Any:
+    """Respell a rule such as `acquisition=15s`, but not a rate such as `isl_rate_bps=10M`."""
+    name, _, value = str(rule).partition("=")
+    if not is_duration(value):
+        return rule
+    from meshd.orbits.contacts.link_policy import LinkPolicy  # imports NumPy
+
+    takes_duration = f"{name.strip()}_ns" in LinkPolicy.__annotations__
+    return f"{name}={respell(value)}" if takes_duration else rule
+
+
+def _memory(text: str) -> str:
+    """Respell the setting `memory`. An invalid text is left to validation, which has its range."""
+    with suppress(InputError):
+        return portable_size(text)
+    return text
+
+
+def _disk_space(text: str) -> int | str:
+    """Return a size in MiB. Any other text, such as `1e3` or `null`, is left to validation."""
+    with suppress(ValueError):
+        return int(text)
+    has_unit = text.strip()[-1:].isalpha() and text.lower() != "null"
+    return parse_mebibytes(text) if has_unit else text
