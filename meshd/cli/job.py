@@ -19,6 +19,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
+from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_ls import describe_status
 from meshd.cli.job_words import (
@@ -44,7 +45,6 @@ from meshd.cli.output import (
     format_duration,
     format_energy,
     format_ms,
-    parse_seconds,
     print_error,
     print_fields,
     print_records,

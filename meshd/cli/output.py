@@ -14,7 +14,6 @@ import typer
 
 from meshd.base.escaping import for_terminal
 from meshd.base.units import parse_number_or_seconds
-from meshd.base.units import parse_seconds as parse_seconds
 from meshd.host.adapters.atomic_file import replacing_file, unwritable_error
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.terminal import print_json, print_line, print_status
