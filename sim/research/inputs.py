@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -12,6 +12,7 @@ from meshd.base.intake.columns import unit_beside
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.no_readings import invalid_value, is_missing
 from meshd.base.intake.tables import AmbiguousNumber, TableRow
+from meshd.base.units import TIME_UNITS
 from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
@@ -54,13 +55,22 @@ class Units(NamedTuple):
         return word.casefold() in self.sizes
 
 
-IN_MS = Units(
-    dict.fromkeys(("s", "sec", "secs", "seconds"), 1e3)
-    | dict.fromkeys(("ms", "msec", "millis", "milliseconds"), 1.0)
-    | dict.fromkeys(("us", "\u03bcs", "usec", "micros", "microseconds"), 1e-3)
-    | dict.fromkeys(("ns", "nsec", "nanos", "nanoseconds"), 1e-6),
-    "s, ms, us or ns",
-)
+def time_units(base: str, symbols: Sequence[str], without: str) -> Units:
+    """Return some units of time under all their names, with their sizes in the unit `base`.
+
+    Args:
+        without: A name to leave out, because it means something else in a heading.
+    """
+    lengths = {TIME_UNITS[symbol] for symbol in symbols}
+    sizes = {
+        name: length / TIME_UNITS[base]
+        for name, length in TIME_UNITS.items()
+        if length in lengths and name != without
+    }
+    return Units(sizes, f"{', '.join(symbols[:-1])} or {symbols[-1]}")
+
+
+IN_MS = time_units("ms", ("s", "ms", "us", "ns"), without="second")
 """Units of time, with their sizes in milliseconds."""
 
 IN_KM = Units(

@@ -26,12 +26,12 @@ from meshd.orbits.contacts.trajectory import FloatArray
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND
 from sim.research.inputs import (
-    Units,
     cells_of,
     heading_with_unit,
     parse_instant,
     parse_number,
     reading,
+    time_units,
     unit_of,
 )
 from sim.research.table_layout import open_table
@@ -52,14 +52,7 @@ FEWEST_ROWS = 10
 GAP_STEPS = 10
 """Number of a table's usual intervals beyond which a pause between two rows is reported."""
 
-_IN_S = Units(
-    dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0)
-    | dict.fromkeys(("min", "mins", "minute", "minutes"), 60.0)
-    | dict.fromkeys(("h", "hr", "hour", "hours"), 3_600.0)
-    | dict.fromkeys(("d", "day", "days"), 86_400.0)
-    | {"ms": 1e-3},
-    "ms, s, min, h or d",
-)
+_IN_S = time_units("s", ("ms", "s", "min", "h", "d"), without="m")
 """Units of elapsed time, with their sizes in seconds."""
 
 _IN_W = {"w": 1.0, "watt": 1.0, "watts": 1.0, "kw": 1e3, "mw": 1e-3}
