@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 _SAFE_PATH = "PYTHONSAFEPATH"
+"""The environment variable that has the effect of the option -P."""
+
 _OURS = "meshd"
 """The value that tells our setting of the variable from the user's. Python takes any value."""
 

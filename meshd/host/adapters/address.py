@@ -34,6 +34,7 @@ _CID_PREFIX = bytes.fromhex("0172")
 """The bytes that start a peer id written as a CID: version 1 and the codec libp2p-key."""
 
 _CID_BYTES = len(_CID_PREFIX + _ED25519_PREFIX) + 32
+"""The length of a node id as a CID: both prefixes and the public key."""
 
 _PROTOCOLS = frozenset(("ip4", "ip6", "ip6zone", "dns", "dns4", "dns6", "tcp", "p2p", "ipfs"))
 """The protocols that an address may name. `ipfs` is the older name of `p2p`."""
