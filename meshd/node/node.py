@@ -64,6 +64,7 @@ from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.retries import RETURN_TOPICS, RetryQueue
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
+from meshd.node.last_date import last_date
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import (
     HOLDERS,
@@ -430,7 +431,8 @@ class Node:
         elif type(event) is Started:
             rows, moves, self.set_aside = check_rows(event.rows)
             instance = self.config.instance
-            steady.restore(rows, now, is_chosen=instance is not None and instance.anchor != 0)
+            is_chosen = instance is not None and instance.anchor != 0
+            steady.restore(rows, now, is_chosen=is_chosen, ran_at=last_date(rows, now))
             effects = moves + self._deliver(replace(event, rows=rows), now)
         else:
             effects = self._deliver(event, now)

@@ -158,18 +158,30 @@ class SteadyClock:
     # --- changes --------------------------------------------------------------------------------
 
     def restore(
-        self, rows: Iterable[tuple[str, bytes]], now: Instant, *, is_chosen: bool = False
+        self,
+        rows: Iterable[tuple[str, bytes]],
+        now: Instant,
+        *,
+        is_chosen: bool = False,
+        ran_at: Instant | None = None,
     ) -> None:
         """Continue from the stored row, or start at mission time if there is none.
 
         Args:
             is_chosen: Whether the user has set mission time with an epoch, so that it is right.
+            ran_at: The latest date in a store that has data but no row of the clock. The clock
+                continues from it if mission time is too much later for ordinary downtime.
         """
         self.save_at = now
         value = next((value for key, value in rows if key == CLOCK_ROW), None)
-        if value is None:
+        if value is not None:
+            row = clock_rows.decode(value)
+        elif ran_at is not None and now - ran_at > DOWNTIME_MAX_NS:
+            # Other nodes may know the expiries of its letters, so `redated` must leave them.
+            row = ClockRow(ran_at, witnessed=(0,))
+        else:
             return
-        self._row = row = clock_rows.decode(value)
+        self._row = row
         self.ahead_ns = row.ahead_ns
         gap_ns = now - row.ahead_ns - row.at
         if 0 <= gap_ns <= DOWNTIME_MAX_NS:

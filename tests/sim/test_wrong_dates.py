@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import FileRemoved, PlanLoaded
+from meshd.core.storage import Retention
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky import WALKER_EPOCH
+from meshd.routing.steady_clock import CLOCK_ROW
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
 from sim.world import World, WorldOptions, post_letter
 from tests.sim import standing_worlds
@@ -94,6 +96,39 @@ def test_a_relay_keeps_a_durable_packet_until_its_date_is_right(error_ns: int) -
     set_date(world, "n1", 0, reboots=False)
     until(world, 36)
     assert world.count_packets()["delivered"] == 1
+
+
+def upgrade(world: World, error_ns: Duration) -> None:
+    """Restart n1 from a store without a steady clock, as releases up to 0.4.0 leave it."""
+    world.kill("n1")
+    host = world.host("n1")
+    world.replace_rows(host, {key: row for key, row in host.rows.items() if key != CLOCK_ROW})
+    set_date(world, "n1", error_ns, reboots=False)
+
+
+@ERRORS
+@pytest.mark.parametrize("minute", [0, 10], ids=["before any contact", "after a pass"])
+def test_a_wrong_date_at_an_upgrade_expires_no_letter(error_ns: int, minute: int) -> None:
+    world = three_passes()
+    world.run_for(minute * MINUTE)
+    letter = post(world)
+    upgrade(world, error_ns)
+    assert states(world, letter) == ["sending"]
+    set_date(world, "n1", 0, reboots=False)
+    until(world, 32)
+    assert states(world, letter) == ["ok"]
+
+
+@pytest.mark.parametrize("error_ns", [0, 40 * DAY, YEARS])
+def test_a_file_lasts_its_time_whatever_the_date_at_an_upgrade(error_ns: int) -> None:
+    world = line((0, 1, 60, 65))
+    standing_worlds.publish(world, "image")
+    world.set_storage("n1", 0, Retention(age_ns=10 * MINUTE))
+    upgrade(world, error_ns)
+    until(world, 9)
+    assert world.node("n1").files.count == 1
+    until(world, 11)
+    assert world.node("n1").files.count == 0
 
 
 def test_a_read_letter_is_remembered_over_a_date_in_the_future() -> None:
