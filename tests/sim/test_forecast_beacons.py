@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.core import DrainChanged, PlanLoaded
+from meshd.core import DrainChanged, PlanLoaded, ReplicaLoadChanged
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS
@@ -163,6 +163,23 @@ def test_a_node_that_restarts_with_ample_power_withdraws_its_forecast(roster) ->
 def test_a_forecast_is_known_at_the_first_contact_after_a_long_gap() -> None:
     world = started(line("all", first_contact=30 * MINUTE), 30 * MINUTE + 2 * SECOND)
     assert seen(world).power.charge == 5 and latest(world).issued_at < MINUTE
+
+
+def test_a_busy_node_without_links_signs_no_beacon_until_its_next_contact() -> None:
+    rows = [(0, 1, 5 * MINUTE + 3 * SECOND, HOUR)]
+    plan = plan_from_contacts(("ground", "satellite"), rows, MILLISECOND, (0, HOUR), list("ab"))
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    world.add("a", "a", WorkPolicy(0))
+    world.add("b", "b", WorkPolicy(1))
+    started(world)
+    gossip = world.node("b").gossip
+    before = gossip.view()
+    world.inject(world.hosts["b"], ReplicaLoadChanged(1.0))
+    run_to(world, 5 * MINUTE)
+    assert gossip.view() == before
+    assert seen(world, "b").running == 1
+    world.run_for(6 * SECOND)  # The next periodic beacon is not due yet.
+    assert seen(world).running == 1
 
 
 def test_a_beacon_that_replaced_a_forecast_reaches_a_node_that_was_cut_off() -> None:

@@ -174,6 +174,8 @@ class Gossip:
         self._table = StatementTable(scope.kinds)
         self._manifests = SkyManifests(self._table)
         self._peers: dict[NodeId, GossipPeer] = {}
+        self._unsigned: tuple[Publish, Instant] | None = None
+        """This node's latest beacon and its date, if it waits for a link before it is signed."""
         self._wants = WantList()
         self._anti_entropy = AntiEntropy(me, self._table, self._wants)
         self._pacing = LinkStatePacing()
@@ -346,9 +348,11 @@ class Gossip:
         self._reserved = self._sequence + SEQUENCE_BLOCK
         return [Persist(SEQUENCE_ROW, str(self._reserved).encode())]
 
-    def _publish(self, event: Publish, now: Instant) -> list[Effect]:
+    def _publish(self, event: Publish, now: Instant, *, may_wait: bool = True) -> list[Effect]:
         if isinstance(event.body, SkyManifest):
             return self._publish_manifest(event.body, now)
+        if type(event.body) is Beacon:
+            self._unsigned = None
         tag = tag_of(self._me, kind_of(event.body))
         roster = self._table.roster
         unchanged = self._table.get(tag) is roster.entries.get(tag)
@@ -358,6 +362,9 @@ class Gossip:
             and (roster.holds(self._me, event.body) or self._is_implied(event.body))
         ):
             return [StatementAccepted(self._me, event.body, now)]  # every node already knows it
+        if type(event.body) is Beacon and may_wait and not self._peers:
+            self._unsigned = (event, now)
+            return [StatementAccepted(self._me, event.body, now)]
         return self._sign_and_store(event.body, event.ttl_ns, now)
 
     def _sign_and_store(self, body: Body, ttl_ns: Duration, now: Instant) -> list[Effect]:
@@ -682,6 +689,9 @@ class Gossip:
     # --- neighbours -------------------------------------------------------------------------------
 
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
+        if self._unsigned is not None:
+            signed = self._publish(*self._unsigned, may_wait=False)  # It is already accepted here.
+            self._rows += [each for each in signed if isinstance(each, Persist)]
         node = ready.node
         peer = GossipPeer(node, ready.link, ready.delay_ns, planned=ready.planned)
         self._peers[node] = peer

@@ -229,12 +229,22 @@ def test_a_beacon_that_equals_the_presence_is_not_published() -> None:
     idle = Beacon(1, 0, 0, 0, 1.0, ())
     busy = Beacon(1, 1, 0, 0, 1.0, ())
     machine = gossip(A)
+    machine.handle(LinkReady(LINK, B, True, 0), T0)
     machine.handle(Publish(Presence("a", "", (), idle), HOUR), T0)
     assert machine.handle(Publish(idle, 30 * SECOND), T0) == [StatementAccepted(A, idle, T0)]
     assert known(machine) == {A: 1}
     for number, beacon in ((2, busy), (3, idle)):  # the return to idle must be published too
         machine.handle(Publish(beacon, 30 * SECOND), T0)
         assert {s.sequence for s in machine.view()} == {1, number}
+
+
+def test_a_load_that_has_ended_before_the_next_link_is_never_signed() -> None:
+    idle = Beacon(1, 0, 0, 0, 1.0, ())
+    machine = gossip(A)
+    for body in (Presence("a", "", (), idle), Beacon(1, 1, 0, 0, 1.0, ()), idle):
+        machine.handle(Publish(body, HOUR), T0)
+    machine.handle(LinkReady(LINK, B, True, 0), T0)
+    assert [type(each.body) for each in machine.view()] == [Presence]
 
 
 def test_forged_record_closes_the_link() -> None:
