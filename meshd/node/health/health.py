@@ -31,7 +31,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
 from meshd.network.gossip.gossip import Gossip
 from meshd.node.health.dossiers import Dossiers, KnownProblem, known
-from meshd.node.health.own_problems import OwnProblems
+from meshd.node.health.own_problems import OwnProblems, clipped
 from meshd.node.health.reporter import NO_PROBLEMS, Reporter
 from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.routing.router import Router
@@ -46,6 +46,9 @@ from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
 CLOCK_WRONG = "clock-wrong"
 """The code of a clock that differs from a neighbour's by more than is tolerated."""
+
+OMITTED = "problems-omitted"
+"""The code of the last entry of a full report, which counts the problems that were left out."""
 
 EXPIRING = "certificate-expiring"
 """The code of a certificate that is due for renewal."""
@@ -402,7 +405,13 @@ class Health(DeadlineReporter):
 
     def _report(self, now: Instant) -> HealthReport:
         problems = (*self._own.listed(now), *self._others.sightings(CLOCK_WRONG, now))
-        return HealthReport(problems[:PROBLEMS_MAX])
+        if len(problems) <= PROBLEMS_MAX:
+            return HealthReport(problems)
+        omitted = problems[PROBLEMS_MAX - 1 :]
+        codes = ", ".join(sorted({each.code for each in omitted}))
+        detail = clipped(f"{len(omitted)} more problems do not fit in its report: {codes}")
+        summary = ReportedProblem(OMITTED, detail, min(each.since for each in omitted))
+        return HealthReport((*problems[: PROBLEMS_MAX - 1], summary))
 
     def _review(self, now: Instant) -> list[Effect]:
         """Publish the report if it is due, store what has changed, and set the next review."""

@@ -260,6 +260,16 @@ def test_a_report_is_bounded_whatever_its_texts() -> None:
     assert max(len(each.record.statement) for each in entries) < RECORD_BYTES_MAX / 2
 
 
+@pytest.mark.parametrize("surplus", [0, 1])
+def test_a_full_report_says_what_it_leaves_out(surplus: int) -> None:
+    world = wired()
+    find(world, "a", *(f"p{number:02}" for number in range(PROBLEMS_MAX + surplus)))
+    world.run_for(5 * SECOND)
+    summary = shown(world, "b", "a").get("problems-omitted")
+    expected = "2 more problems do not fit in its report: p23, p24" if surplus else None
+    assert (summary and summary.detail) == expected
+
+
 def test_the_least_recent_dossier_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dossiers, "DOSSIERS_MAX", 2)
     world = wired("abcd")
