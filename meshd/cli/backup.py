@@ -31,6 +31,14 @@ if TYPE_CHECKING:
     from meshd.host.backup.restore import RestoredHome
     from meshd.node.restore import Restoration
 
+GRANTS = {
+    "users.json": "users",
+    "exposed.json": "exposed targets",
+    "forwards.json": "forwards",
+    "endpoint.json": "the endpoint and its API key",
+}
+"""The files of a home that grant access, each with the words by which a restore warns of it."""
+
 
 def backup(
     folder: Annotated[Path, typer.Argument(help="New folder to write the backup to.")],
@@ -180,6 +188,9 @@ def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool
             print_status(f"the replaced files stay in {restored.replaced} until you delete them")
         print_status(f"start it: meshd up --home {shlex.quote(str(home))}")
     _warn_of_gaps(manifest)
+    if grants := [what for name, what in GRANTS.items() if name in manifest.files]:
+        back = f"access is as it was at the backup ({', '.join(grants)})"
+        print_warning(f"{back}; withdraw again whatever you have withdrawn since")
     if is_listening(original := Path(manifest.homes[0])):
         print_warning(f"a daemon still runs at {original}; never run two with the same key")
 

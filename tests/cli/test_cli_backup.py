@@ -7,6 +7,7 @@ import shutil
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,8 @@ import pytest
 
 from meshd.client import Mesh
 from meshd.examples import DIGITS
+from meshd.host.adapters.identity import load_or_create
+from meshd.host.adapters.store import Store
 from meshd.host.backup.home_files import matches
 from tests import patience
 from tests.cli.conftest import WITHIN_S, meshd, up
@@ -69,6 +72,18 @@ def back_up_under_load(home: Path, backup: Path) -> tuple[list[str], int]:
             stop.set()
         loading.result()
     return sent, before
+
+
+def test_a_restore_warns_that_withdrawn_access_is_back(tmp_path: Path) -> None:
+    home = tmp_path / "a"
+    with closing(Store(home / "store.db")) as store:
+        store.open()
+    load_or_create(home / "identity.key")
+    (home / "blobs").mkdir()
+    (home / "users.json").write_text("{}")
+    run(home, "backup", tmp_path / "backup")
+    done = meshd("restore", str(tmp_path / "backup"), home=tmp_path / "new")
+    assert done.code == 0 and "access is as it was at the backup (users)" in done.err
 
 
 def test_a_backup_under_load_restores_one_instant_at_another_path(tmp_path: Path) -> None:

@@ -23,6 +23,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from msgspec import msgpack
+
 from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_store import RELEASED_SUFFIX, SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
@@ -49,6 +51,12 @@ from meshd.network.blobs.pins import KEPT_ROW
 from meshd.network.files.published import FILE_ROW
 from meshd.network.files.table import file_rows
 from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
+from meshd.scheduler.standing.origin_rows import (
+    COLLECTED_ROW,
+    STANDING_JOB_ROW,
+    CollectedResult,
+    StandingRow,
+)
 from protocols.errors import MALFORMED, InputError, MeshError
 
 COPY_ROUNDS_MAX = 20
@@ -216,6 +224,7 @@ class _Snapshot:
             query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM rows"
             named = _cids_in(cell or b"" for row in copy.execute(query) for cell in row)
             required = {cid for row in copy.execute(query) for cid in _required_by(*row)}
+            required.update(_required_by_standing_jobs(copy))
         with path.open("rb") as file:
             self._files[SNAPSHOT] = copier.measure(file)
         return named, required
@@ -369,6 +378,22 @@ def _required_by(key: bytes | None, value: bytes | None) -> Iterable[str]:
         if name.startswith(RESULT_ROW):
             return result_rows.decode(value or b"").cids
     return []
+
+
+def _required_by_standing_jobs(store: sqlite3.Connection) -> Iterator[str]:
+    """Yield the blobs of the programs and the unreleased results of this node's standing jobs."""
+    query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM rows WHERE key GLOB ?"
+    released: dict[str, int] = {}
+    for key, value in store.execute(query, (f"{STANDING_JOB_ROW}*",)):
+        with suppress(*MALFORMED):
+            job = msgpack.decode(value or b"", type=StandingRow)
+            released[key.decode().removeprefix(STANDING_JOB_ROW)] = job.released
+            yield from job.order.spec.cids
+    for _, value in store.execute(query, (f"{COLLECTED_ROW}*",)):
+        with suppress(*MALFORMED):
+            result = msgpack.decode(value or b"", type=CollectedResult)
+            if result.job in released and result.number > released[result.job]:
+                yield from result.outcome.cids
 
 
 def _cids_in(contents: Iterable[bytes]) -> set[str]:

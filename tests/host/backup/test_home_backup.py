@@ -31,6 +31,7 @@ from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.files import PublishedFile
 from tests.host.backup.listed_files import LISTED_FILES
+from tests.sim import standing_worlds
 
 
 def ignore(done: int, total: int) -> None:
@@ -105,6 +106,20 @@ def test_a_backup_is_private_and_has_the_files_that_the_manual_lists(home: UsedH
     assert {path.name for path in home.backup.iterdir()} == expected
     assert all(matches(name, LISTED_FILES) for name in STATE_FILES)
     assert not any(path.stat().st_mode & 0o077 for path in (home.backup, *tree(home.backup)))
+
+
+def test_a_backup_names_the_missing_program_and_results_of_a_standing_job(home: UsedHome) -> None:
+    world = standing_worlds.passes()
+    standing_worlds.start(world)
+    standing_worlds.until(world, 11)
+    standing_worlds.publish(world, "images/released", "images/kept")
+    standing_worlds.until(world, 13)
+    job = standing_worlds.job(world).row
+    first, second = standing_worlds.results(world)
+    rows = [(each.key, msgpack.encode(each)) for each in (first, second)]
+    rows.append(("standing-job/filter", msgpack.encode(replace(job, released=1))))
+    trio.run(home.store.commit, [*rows, ("standing-result/filter/3", b"unreadable")])
+    assert home.back_up().damaged == sorted([job.order.spec.model, second.outcome.output])
 
 
 def test_a_blob_that_is_evicted_just_after_the_snapshot_is_in_it(home: UsedHome, monkeypatch):
