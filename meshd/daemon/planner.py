@@ -4,6 +4,7 @@ A contact plan covers a window of time that starts at a tick, a multiple of `TIC
 `ContactPlanner` builds the next plan halfway through the window, and replaces the current plan
 whenever the constellation changes. On demand (`plan_horizon.py`), a window grows to a week.
 Contacts do not depend on the window, so nodes with different windows agree on their links.
+A renewed plan starts one tick earlier if a pass that has just ended may still have its link.
 
 Versions of the sky come from peers. If no sky or plan can be built with them, the last ones are set
 aside until it can. Each later version is tried together with all before it, so it can repair them.
@@ -23,7 +24,7 @@ from meshd.core.ports import ClockPort
 from meshd.host.adapters.booking_files import load_bookings
 from meshd.host.adapters.sky_files import load_sky, load_stations
 from meshd.host.adapters.user_files import with_user_functions
-from meshd.host.config import Config
+from meshd.host.config import PASS_TOLERANCE_MAX_NS, Config
 from meshd.orbits.contacts import (
     ContactPlan,
     LinkPolicy,
@@ -432,16 +433,20 @@ class ContactPlanner:
         self, source: PlanSource, last: ContactPlan | None, now: Instant
     ) -> ContactPlan:
         """Return the plan that follows `last`, which is extended if that is wanted and possible."""
+        start = _start_after(last, now)
         while (end := self._wanted_end(source, now)) > _tick_of(now) + _window_ns(source):
             # Plan one window further than is wanted, so that the next job needs no new plan.
             end = min(_tick_of(end) + _window_ns(source), self._latest_end(source, now))
             current = await trio.to_thread.run_sync(source.at, now)
-            window = (_tick_of(now), end)
+            window = (start, end)
             try:
                 build = partial(_extended_plan, current, window, last)
                 return await self._built((*current.ids, *window), build)
             except InputError:  # too many contacts, or a user's function fails at a later time
-                self._span_max[source.ids] = (end - window[0]) // 2
+                self._span_max[source.ids] = (end - _tick_of(now)) // 2
+        if start < _tick_of(now):
+            with suppress(Exception):  # As in `changed`, only the standard window may fail.
+                return await self.at(source, now, start)
         return await self.at(source, now)
 
     def _wanted_end(self, source: PlanSource, now: Instant) -> Instant:
@@ -477,11 +482,15 @@ class ContactPlanner:
             return await self._built(key, partial(_updated_plan, plan, current))
         return await _with_fallback(source, at, partial(self.at, source, at))
 
-    async def at(self, source: PlanSource, now: Instant) -> ContactPlan:
-        """Return the plan whose window starts at the last tick up to `now`, building it
-        if needed.
+    async def at(
+        self, source: PlanSource, now: Instant, start: Instant | None = None
+    ) -> ContactPlan:
+        """Return the plan for the window of the last tick up to `now`, building it if needed.
+
+        Args:
+            start: An earlier tick to which the window is extended back.
         """
-        window = (_tick_of(now), _tick_of(now) + _window_ns(source))
+        window = (_tick_of(now) if start is None else start, _tick_of(now) + _window_ns(source))
         source = await trio.to_thread.run_sync(source.at, now)
         key = (*source.ids, *window)
         # Reuse the satellite states already propagated for the newest plan of this constellation.
@@ -542,6 +551,13 @@ def _renewal_of(plan: ContactPlan, source: PlanSource) -> Instant:
     return min(plan.end - _window_ns(source) // 2, plan.start + ROLL_MAX_NS)
 
 
+def _start_after(last: ContactPlan | None, now: Instant) -> Instant:
+    """Return the start of the plan that follows `last`, which keeps every pass that may be late."""
+    if last is None or not last.start <= now < last.end:
+        return _tick_of(now)
+    return max(last.start, _tick_of(now - PASS_TOLERANCE_MAX_NS))
+
+
 def _tick_of(at: Instant) -> Instant:
     return at - at % TICK_NS
 
@@ -573,7 +589,8 @@ def _prepared(plan: ContactPlan, last: ContactPlan | None) -> ContactPlan:
 
 def _updated_plan(plan: ContactPlan, source: PlanSource) -> ContactPlan:
     updated = _with_elements(plan, source.sky, source.policy)
-    return _prepared(updated, plan) if plan.end - plan.start > _window_ns(source) else updated
+    is_extended = plan.end - plan.start > _window_ns(source) + TICK_NS
+    return _prepared(updated, plan) if is_extended else updated
 
 
 def _with_elements(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
