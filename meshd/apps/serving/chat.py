@@ -150,7 +150,7 @@ class Completion:
     finish_reason: FinishReason
     speed: AnswerSpeed
     warnings: tuple[str, ...] = ()
-    """Sentences about the parts of the conversation that the chat template could not show."""
+    """Sentences about the parts of the request that the chat template or sampling left out."""
 
 
 class _Tokenizer:
@@ -405,7 +405,9 @@ class _Answer:
                 client.messenger.send(node, DropCache(self._model, number, retain or None))
         client.count_answer(generation.route[0][0], None)
         counts = len(prompt), generation.cached_tokens, len(generation.generated)
-        return Completion(*counts, reason, self._timing.speed(generation.route), self._warnings)
+        size = self._tokenizer.vocabulary_size
+        warnings = self._warnings + parameters.warnings(generation.generated, size)
+        return Completion(*counts, reason, self._timing.speed(generation.route), warnings)
 
     def _count_token(self, sampled: SampledToken) -> None:
         generation = self._generation

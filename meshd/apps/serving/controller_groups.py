@@ -30,6 +30,7 @@ from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.succession import Place
 from protocols import abilities
 from protocols import cid as cids
@@ -318,6 +319,11 @@ class _MeshView:
             return None
         delay_ns = context.node.router.peek_delays_from(context.me, context.clock.now()).get(node)
         return None if delay_ns is None else round(2 * delay_ns / context.clock.speed)
+
+    def late_pass_ns(self, node: NodeId) -> Duration:
+        clock = self.context.clock
+        is_due = self.coverage_reader.is_pass_due(node, clock.now())
+        return round(PASS_TOLERANCE_NS / clock.speed) if is_due else 0
 
 
 def origin_of(group: ControllerGroup) -> tuple[NodeId, NodeId | None]:

@@ -247,7 +247,7 @@ class ModelClient:
         listed = {node for node, _ in self.directory.ready} if self.directory else set()
         awaited = {node for session in self.sessions.values() for node in session.nodes()}
         nodes = sorted(awaited | (before & listed))
-        round_trips = {node: self.round_trip_ns(node) * (node in self.delays) for node in nodes}
+        round_trips = {node: self._heartbeat_ns(node) for node in nodes}
         count_heartbeats(self.liveness, round_trips)
         for node in nodes:
             self.messenger.send_heartbeat(node)
@@ -260,6 +260,12 @@ class ModelClient:
             if node not in behind_another:
                 self.on_lost(node)
         self.on_change()
+
+    def _heartbeat_ns(self, node: NodeId) -> Duration:
+        """Return the time that the reply to a heartbeat may take, or 0 if no route is known."""
+        if node not in self.delays:
+            return 0
+        return self.round_trip_ns(node) + self.messenger.blocking_ns(node)
 
     def _is_cut_off(self, node: NodeId) -> bool:
         """Return whether the path to a node passes through a relay that is itself suspected.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 import trio
 
@@ -12,6 +13,7 @@ from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.tasks import task_group
 from meshd.network.streams.connection import BULK_SEGMENT_BYTES
+from meshd.routing.route_rates import THIN_BPS, RouteRates
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, ProtocolError
 from protocols.serve import (
@@ -24,13 +26,28 @@ from protocols.serve import (
     Step,
 )
 from protocols.stream import SEGMENT_BYTES_MAX, Target
-from protocols.types import NodeId
+from protocols.types import SECOND, Duration, NodeId
 
 UNSENT_BYTES_MAX = 256 << 20
 """Maximum backlog of unsent bytes for one peer. A stream with a larger backlog is reset."""
 
 IDLE_S = 60.0
-"""Time without a message or heartbeat from a peer after which the stream to it is closed."""
+"""Time without a message, heartbeat or new acknowledgement after which a stream is closed."""
+
+
+class QueuedMessage(NamedTuple):
+    """A message that has been written to a stream."""
+
+    stream: MeshStream
+    end: int
+    """The stream offset just after the message."""
+
+    @property
+    def pending_bytes(self) -> int:
+        """The unacknowledged bytes up to the message's end, or 0 if its stream has broken."""
+        if self.stream.error is not None:
+            return 0
+        return max(0, self.end - self.stream.connection.acknowledged_bytes)
 
 
 class ModelMessenger:
@@ -49,18 +66,33 @@ class ModelMessenger:
         self.on_broken: Callable[[NodeId], None] = lambda node: None
         """Callback for the end of the stream to a node, after which messages may have been lost."""
         self._driver = context.driver
+        self._clock = context.clock
+        self._rates = RouteRates(context.me, context.node.router)
+        """No event reads the cache of these rates, so it may be filled between events."""
         self._nursery = nursery
         self._open: dict[NodeId, MeshStream] = {}
         self._accepted: dict[NodeId, MeshStream] = {}
 
     def send(self, node: NodeId, message: ServeMessage) -> None:
         """Queue a message for a node without blocking. It is dropped if no stream can be opened."""
+        self.send_tracked(node, message)
+
+    def send_tracked(self, node: NodeId, message: ServeMessage) -> QueuedMessage | None:
+        """Queue a message like `send`, and return its place in the stream unless it is dropped."""
         if (stream := self._stream(node)) is None:
-            return
+            return None
         if stream.connection.unsent_bytes > UNSENT_BYTES_MAX:
-            return stream.reset(MeshError("streams-full", "the send buffer is full"))
+            stream.reset(MeshError("streams-full", "the send buffer is full"))
+            return None
         data = delimited(SERVE.encode(message))
+        rate_bps = self._rates.to_bps(node, self._clock.now()) * self._clock.speed
+        stream.connection.thin_byte_ns = 8 * SECOND / rate_bps if 0 < rate_bps < THIN_BPS else 0.0
         stream.write(data, is_bulk=_is_bulk(message, len(data)))
+        return QueuedMessage(stream, stream.connection.written_bytes)
+
+    def blocking_ns(self, node: NodeId) -> Duration:
+        """Return the real time for which a heartbeat may wait behind data on a thin route."""
+        return round(self._rates.blocking_ns(node, self._clock.now()) / self._clock.speed)
 
     def send_heartbeat(self, node: NodeId) -> None:
         """Send a heartbeat to a node as a datagram, which bypasses the stream's queued messages.
@@ -107,7 +139,7 @@ class ModelMessenger:
 
         with suppress(MeshError), idle:
             async with task_group() as tasks:
-                tasks.start_soon(self._answer_heartbeats, stream, on_heard)
+                tasks.start_soon(self._answer_heartbeats, stream, on_heard, idle)
                 await self._read_messages(stream, on_heard)
                 tasks.cancel_scope.cancel()
         stream.reset(MeshError("stream-closed", "the stream was idle, or could not be read"))
@@ -128,11 +160,21 @@ class ModelMessenger:
                 else:
                     self.on_message(stream.node, message)
 
-    async def _answer_heartbeats(self, stream: MeshStream, on_heard: Callable[[], None]) -> None:
+    async def _answer_heartbeats(
+        self, stream: MeshStream, on_heard: Callable[[], None], idle: trio.CancelScope
+    ) -> None:
+        """Answer heartbeats, and postpone `idle` while the peer acknowledges new data.
+
+        A stage may hear nothing else from the next one, however many hidden states it sends.
+        """
         while True:
-            if await stream.receive_datagram() == HEARTBEAT:
-                stream.send_datagram(HEARTBEAT_REPLY, always=True)
-            on_heard()
+            acknowledged = stream.connection.acknowledged_bytes
+            with trio.move_on_after(IDLE_S / 4):
+                if await stream.receive_datagram() == HEARTBEAT:
+                    stream.send_datagram(HEARTBEAT_REPLY, always=True)
+                on_heard()
+            if stream.connection.acknowledged_bytes > acknowledged:
+                idle.deadline = trio.current_time() + IDLE_S
 
 
 def _is_bulk(message: ServeMessage, size: int) -> bool:

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple, TypeAlias
 import trio
 from msgspec.structs import replace
 
+from meshd.apps.serving.forwarded_steps import ForwardedSteps
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
 from meshd.apps.serving.logic.quota import RequestQuota
 from meshd.apps.serving.logic.request_queue import RequestQueue
@@ -141,6 +142,7 @@ class LoadedPart:
         self._wakeup = trio.lowlevel.ParkingLot()
         self._quota = RequestQuota(load.spec.quota)
         self._caches = KvCaches()
+        self._forwarded = ForwardedSteps()
         self._ended: deque[int] = deque(maxlen=ENDED_ANSWERS_MAX)
         self._batches: bool | None = None
         self._busy_ns = self._reported_ns = 0
@@ -191,6 +193,8 @@ class LoadedPart:
         self._reported_at = now
         state = ReplicaState(self._spec.id, self._stage, self.state, busy, self._batches)
         self._messenger.send(self.controller, state)
+        for session in self._forwarded.pending_sessions():
+            self._caches.touch(session, now)
         for session in self._caches.idle(now):
             self.take(self.controller, DropCache(self._spec.id, session))
 
@@ -241,6 +245,8 @@ class LoadedPart:
                 await self._infer(worker)
             case Step() | CacheRows() if work.session in self._ended:
                 pass
+            case Step() if self._forwarded.is_under_way(work, real_now()):
+                pass
             case Step():
                 await self._step(worker, node, work)
             case CacheRows():
@@ -250,6 +256,7 @@ class LoadedPart:
                     reply = await worker.call(WriteRows(work.session, work.position, work.rows))
                     cache.held = max(cache.held, work.position + reply.row_count)
             case DropCache():
+                self._forwarded.forget(work.session)
                 self._caches.end(work.session, real_now(), retain=bool(work.retain))
                 await self._free_caches(worker)
 
@@ -336,7 +343,8 @@ class LoadedPart:
         if (stage := step.stage + 1) < len(step.route):
             done = {"compute_ns": compute_ns, "is_copied": is_copied}
             onward = replace(step, stage=stage, data=reply.data, **done)
-            self._messenger.send(step.route[stage][0], onward)
+            queued = self._messenger.send_tracked(step.route[stage][0], onward)
+            self._forwarded.add(step, queued, real_now())
         elif reply.tokens:
             sampled = SampledToken(step.session, end, reply.tokens[0], compute_ns, is_copied)
             self._messenger.send(step.client, sampled)

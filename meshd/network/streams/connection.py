@@ -60,6 +60,12 @@ FLIGHT_FIRST_BYTES = 8 * SEGMENT_BYTES_MAX
 BULK_SEGMENT_BYTES = SEGMENT_BYTES_MAX // 4
 """Segment size of data that is written as bulk. One holds up a link of 1 Mb/s for 0.26 s."""
 
+THIN_SEGMENT_BYTES = BULK_SEGMENT_BYTES // 4
+"""Size of all segments on a thin route. One holds up a link of 0.25 Mb/s for 0.26 s."""
+
+THIN_FLIGHT_NS = 2 * SECOND
+"""Transmission time that the window holds on a thin route, on top of the minimum RTT."""
+
 SEGMENTS_MAX = 1_024
 """Maximum number of unacknowledged segments at a sender, and of out-of-order ones at a receiver."""
 
@@ -162,6 +168,8 @@ class Connection:
         self._offset = 0
         self.bulk_until = 0
         """The stream offset just after the latest data that was written as bulk."""
+        self.thin_byte_ns = 0.0
+        """The time of one byte if the writer knows the route to be thin, and otherwise 0."""
         self._limit = WINDOW_BYTES
         self._rtt = RttEstimator()
         self._retransmit_at: Instant = 0
@@ -210,6 +218,16 @@ class Connection:
     def flight_bytes(self) -> int:
         """Number of bytes that have been sent but not yet acknowledged."""
         return self._offset - self._flight[0].offset if self._flight else 0
+
+    @property
+    def acknowledged_bytes(self) -> int:
+        """Number of bytes that the peer has acknowledged since the stream was opened."""
+        return self._offset - self.flight_bytes
+
+    @property
+    def written_bytes(self) -> int:
+        """Number of bytes that have been written since the stream was opened."""
+        return self._offset + len(self._unsent)
 
     @property
     def is_at_eof(self) -> bool:
@@ -267,7 +285,7 @@ class Connection:
             # Retransmit only the oldest segment: the rest may just be queued for a later contact.
             self._to_retransmit = self._to_retransmit or [self._flight[0]]
             self._timeouts += 1
-            self._retransmit_at = now + self._rtt.timeout_ns(self._timeouts)
+            self._retransmit_at = now + self._timeout_ns(self._timeouts)
         for sent in self._to_retransmit:
             sent.is_retransmitted = True
         outgoing = [*self._to_retransmit, *self._new_segments(now)]
@@ -292,6 +310,16 @@ class Connection:
     def _keepalive_at(self) -> Instant:
         return self._last_sent_at + (KEEPALIVE_NS if self.target is None else SECOND)
 
+    def _timeout_ns(self, timeouts: int) -> Duration:
+        """Return the retransmission timeout, with the time of two segments on a thin route."""
+        return self._rtt.timeout_ns(timeouts) + round(2 * THIN_SEGMENT_BYTES * self.thin_byte_ns)
+
+    def _window_bytes(self) -> float:
+        """Return the congestion window. On a thin route, a full one would expire in its queue."""
+        if not self.thin_byte_ns:
+            return self._rtt.window_bytes
+        return min(self._rtt.window_bytes, (self._rtt.min_rtt + THIN_FLIGHT_NS) / self.thin_byte_ns)
+
     def _owes_ack(self, now: Instant) -> bool:
         """Return whether an acknowledgement, a window update or a keepalive is due."""
         return (
@@ -307,15 +335,16 @@ class Connection:
             return new
         while (self._unsent or self._is_finishing) and not self._is_fin_sent:
             size_max = BULK_SEGMENT_BYTES if self._offset < self.bulk_until else SEGMENT_BYTES_MAX
+            size_max = THIN_SEGMENT_BYTES if self.thin_byte_ns else size_max
             size = min(len(self._unsent), size_max, self._limit - self._offset)
-            is_full = self.flight_bytes >= self._rtt.window_bytes
+            is_full = self.flight_bytes >= self._window_bytes()
             if is_full or len(self._flight) >= SEGMENTS_MAX or (self._unsent and size <= 0):
                 break
             data = bytes(memoryview(self._unsent)[:size])
             del self._unsent[:size]
             self._is_fin_sent = self._is_finishing and not self._unsent
             if not self._flight:
-                self._retransmit_at = now + self._rtt.timeout_ns(0)
+                self._retransmit_at = now + self._timeout_ns(0)
             new.append(_Sent(self._offset, data, self._is_fin_sent, now))
             self._flight.append(new[-1])
             self._offset = new[-1].end
@@ -335,7 +364,7 @@ class Connection:
             was_used = 2 * (self.flight_bytes + size) > self._rtt.window_bytes
             self._rtt.measure(now - acked[-1].at, size * was_used)
         self._timeouts = 0
-        self._retransmit_at = now + self._rtt.timeout_ns(0)
+        self._retransmit_at = now + self._timeout_ns(0)
 
     def _on_bytes(self, segment: Segment) -> None:
         """Buffer a segment's data, and make readable whatever is now in order.

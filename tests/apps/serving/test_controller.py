@@ -55,6 +55,11 @@ class Hosts:
             explain=lambda nodes, refusal: "".join(map(refusal, nodes)),
         )
 
+    def is_pass_due(self, node: NodeId, now: Instant) -> bool:
+        return False
+
+    is_late = is_pass_due
+
     def is_drained(self, node: NodeId | None) -> bool:
         return False
 

@@ -116,3 +116,25 @@ def test_text_holds_back_half_characters_and_what_may_become_a_stop() -> None:
     texts = ("a\ufffd", "aé", "aé E", "aé EN", "aé ENT E", "aé ENT END x")
     assert [stop_filter.advance(text) for text in texts] == ["a", "é", " ", "", "ENT ", ""]
     assert stop_filter.has_stopped
+
+
+def test_a_cache_miss_counts_once_even_if_its_step_was_retried() -> None:
+    generation = Generation(1, 2, A, [7] * 100, SamplingParameters(0))
+    generation.retry()
+    assert [step.position for step in generation.on_miss(CacheMiss(2, 0, 0))] == [0, 64]
+    assert generation.on_miss(CacheMiss(2, 1, 0)) == []
+
+
+@pytest.mark.parametrize("count", [4_096, 4_097])
+def test_a_response_warns_if_a_token_has_escaped_its_penalty(count: int) -> None:
+    parameters = SamplingParameters(0, presence_penalty=1.0)
+    earlier = list(range(count))
+    has_escaped = len(parameters.sampling(earlier).biases) < count
+    assert bool(parameters.warnings([*earlier, count])) == has_escaped == (count > 4_096)
+    assert SamplingParameters(0).warnings([*earlier, count]) == ()
+
+
+def test_a_response_warns_of_a_bias_for_a_token_that_the_model_lacks() -> None:
+    parameters = SamplingParameters(0, logit_bias={3: 1.0, 100: -100.0})
+    assert "above 99, such as 100" in parameters.warnings([1], 100)[0]
+    assert parameters.warnings([1], 101) == parameters.warnings([1], 0) == ()

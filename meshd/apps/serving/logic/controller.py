@@ -18,11 +18,12 @@ from typing import TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.assignments import Handover, ReplicaAssigner
+from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.base.waits import Pace
 from meshd.network.forwarding.liveness import Liveness
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX
 from protocols.jobspec import ANY_ACCELERATOR
@@ -45,6 +46,13 @@ RENEW_NS = SECOND
 
 MISSED_MAX = 4
 """Number of consecutive unanswered load requests after which a replica is considered lost."""
+
+LATE_PASS_IN_USE_NS = 40 * SECOND
+"""Time for which a model that has clients waits for a replica whose pass is late or interrupted.
+
+It leaves time to load another replica before a request's default timeout of 60 s. A model without
+clients waits for `PASS_TOLERANCE_NS`.
+"""
 
 LINGER_NS = 2 * SECOND
 """Time for which a replica stays loaded after its assignment ends, for requests in flight."""
@@ -347,7 +355,9 @@ class ModelController:
 
             if self.deployment.nodes:
                 return self._coverage_reader.among(self.deployment.nodes, is_allowed)
-            return self._coverage_reader.coverage(place, is_allowed, now)
+            found = self._coverage_reader.coverage(place, is_allowed, now)
+            late = filter(is_allowed, self._late_holders(place, found, now))
+            return PlaceCoverage(found.passes, {**found.delays, **dict.fromkeys(late, 0)})
 
         old = self._coverage_reader.old_nodes() if self.deployment.avoids_old_nodes else set()
         avoided = old if old and without(old).delays else set()
@@ -356,6 +366,13 @@ class ModelController:
             while not (coverage := without({*avoided, *excluded})).delays and excluded:
                 del excluded[0]
         return PlaceCoverage(coverage.passes, coverage.delays, rules.spread_groups(coverage.delays))
+
+    def _late_holders(self, place: Place, coverage: PlaceCoverage, now: Instant) -> list[NodeId]:
+        """Return the holders that seem far or lost only because their pass is late."""
+        delays = coverage.delays
+        holders = (each.holder for each in self._assigners[place].assignments if each.holder)
+        far = (node for node in holders if node not in delays or delays[node] > NEARER_NS)
+        return [node for node in far if self._coverage_reader.is_late(node, now)]
 
     def _places(self) -> list[Place]:
         """Return the places to serve: the configured ones, or else the location of each client."""
@@ -425,11 +442,19 @@ class ModelController:
                 outgoing.append((node, Unload(self._spec.id, stage)))
             elif now >= replica.renew_at:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
-                if self._liveness.on_heartbeat_due((node, stage)):
+                if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
                     self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
                 outgoing.append((node, Load(self._spec, stage, self.term, self._accelerator)))
         self._liveness.retain(self.replicas)
         return outgoing
+
+    def _grace(self, node: NodeId, stage: int, now: Instant) -> int:
+        """Return the number of further unanswered load requests that a late pass excuses."""
+        is_suspected = self._liveness.is_suspected((node, stage))
+        if not (is_suspected and self._coverage_reader.is_pass_due(node, now)):
+            return 0
+        grace = PASS_TOLERANCE_NS // self._pace.stretch(RENEW_NS)
+        return min(grace, LATE_PASS_IN_USE_NS // RENEW_NS - MISSED_MAX) if self.clients else grace
 
     def _needed(self, assigned: list[tuple[NodeId, int]]) -> set[int]:
         """Return the stages whose old replicas must stay because an assigned one is not

@@ -13,6 +13,7 @@ from typing import TypeAlias
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
+from meshd.routing.tolerances import NO_WAIT, TRANSFER
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import (
     PassFinder,
@@ -110,6 +111,22 @@ class CoverageReader:
     def old_nodes(self) -> set[NodeId]:
         """Return the members that run a release before 0.3.0."""
         return set(self._router.directory.lacking(abilities.NEWER_MODELS))
+
+    def is_pass_due(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node's silence may only mean that its pass is late or interrupted.
+
+        That is so during a predicted pass and just before it, unless the node is suspected.
+        """
+        router = self._router
+        if node in router.directory.suspects or not router.awaits_pass(node, now):
+            return False
+        return not all(router.predicts_gap(node, at) for at in (now, now + TRANSFER.limit_ns))
+
+    def is_late(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node that can host a replica is out of contact in a pass that is due."""
+        if not self.is_able(node) or self._router.plan is None:
+            return False
+        return not self._router.is_reachable(node, now, NO_WAIT) and self.is_pass_due(node, now)
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""

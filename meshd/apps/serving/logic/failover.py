@@ -50,6 +50,9 @@ class MeshView(Protocol):
     def round_trip_ns(self, node: NodeId) -> Duration | None:
         """Return the real round-trip time to a node, or None if it cannot be reached."""
 
+    def late_pass_ns(self, node: NodeId) -> Duration:
+        """Return the real time for which a late pass may explain a node's silence, or else 0."""
+
 
 class SavedGroup(msgspec.Struct, frozen=True):
     """The part of a `ControllerGroup` that survives a restart."""
@@ -157,8 +160,10 @@ class ControllerGroup:
         controller = self.term.controller
         standbys = self.term.standbys
         rank = standbys.index(self._me) if self._me in standbys else 0
-        in_flight = (mesh.round_trip_ns(controller) or 0) // HEARTBEAT_NS
-        if self._liveness.on_heartbeat_due(controller, STAGGER * rank + in_flight):
+        excused_ns = mesh.round_trip_ns(controller) or 0
+        if self._liveness.is_suspected(controller):
+            excused_ns = max(excused_ns, mesh.late_pass_ns(controller))
+        if self._liveness.on_heartbeat_due(controller, STAGGER * rank + excused_ns // HEARTBEAT_NS):
             self.is_current = True
             if not self.is_controller and mesh.may_control():
                 self._transfer_to(self._me)

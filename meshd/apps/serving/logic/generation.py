@@ -53,6 +53,27 @@ class SamplingParameters:
         needs = ["top_k"] if self.top_k and self.temperature else []
         return needs + ["repetition_penalty"] * (self.repetition_penalty != 1)
 
+    def warnings(self, generated: Sequence[int], vocabulary_size: int = 0) -> tuple[str, ...]:
+        """Return a sentence for each parameter that was not fully applied to a response.
+
+        Args:
+            generated: All tokens of the response.
+            vocabulary_size: The number of tokens that the model has, or 0 if that is not known.
+        """
+        warnings = []
+        if 0 < vocabulary_size <= (token := max(self.logit_bias, default=0)):
+            warnings.append(
+                f"logit_bias is ignored for tokens above {vocabulary_size - 1}, such as {token}, "
+                "because the model has none; use this model's own tokenizer"
+            )
+        has_penalty = self.presence_penalty or self.frequency_penalty
+        if has_penalty and len({*self.logit_bias, *generated[:-1]}) > BIASES_MAX:
+            warnings.append(
+                "presence_penalty and frequency_penalty were not applied to the rarest tokens, "
+                f"because the answer and logit_bias have over {BIASES_MAX:,} different ones"
+            )
+        return tuple(warnings)
+
     def sampling(
         self, generated: list[int], mask: bytes = b"", prompt: Sequence[int] = ()
     ) -> Sampling:
@@ -117,6 +138,8 @@ class Generation:
         self._parameters = parameters
         self._prefix = prefix
         self._is_copied = False
+        self._fresh_from = 0
+        """The first attempt whose cache misses are not stale."""
 
     @property
     def generated(self) -> list[int]:
@@ -132,6 +155,7 @@ class Generation:
             return False
         self.tokens.append(sampled.token)
         self._is_copied = sampled.is_copied
+        self._fresh_from = self.attempt
         return True
 
     def follow(self, wanted: Route, loaded: Container[tuple[NodeId, int]]) -> None:
@@ -173,11 +197,13 @@ class Generation:
     def on_miss(self, miss: CacheMiss) -> list[Step]:
         """Return the steps that replay the tokens missing from a stage's KV cache.
 
-        A miss reported for an earlier attempt is stale and yields no steps.
+        A miss from an attempt before the latest replay or token is stale and yields no steps. A
+        retry alone makes none stale, because a stage may drop the retry as a duplicate.
         """
-        if miss.attempt != self.attempt:
+        if not self._fresh_from <= miss.attempt <= self.attempt:
             return []
         self.attempt += 1
+        self._fresh_from = self.attempt
         position = min(miss.held, len(self.tokens) - 1)
         if not self.generated:
             self.cached_tokens = min(self.cached_tokens, self._chunk_starts(position)[0])

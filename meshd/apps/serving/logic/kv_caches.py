@@ -94,6 +94,11 @@ class KvCaches:
         cache.used_at = now
         return cache
 
+    def touch(self, session: int, now: Instant) -> None:
+        """Count a session's cache as used, if it has one."""
+        if session in self._caches:
+            self._caches[session].used_at = now
+
     def reusable(self, prefix: CachedPrefix) -> int:
         """Return how many tokens of a prefix this stage holds."""
         source = self._caches.get(prefix.session)
