@@ -384,6 +384,8 @@ class FixedPlan(ContactPlanner):
         if self.plan is not None:
             yield self.plan
 
-    async def at(self, source: PlanSource, now: Instant) -> ContactPlan:
+    async def at(
+        self, source: PlanSource, now: Instant, start: Instant | None = None
+    ) -> ContactPlan:
         assert self.plan is not None
         return self.plan
