@@ -256,6 +256,8 @@ def serve(
     package_in = partial(package_model, model, stages=stages, bits=bits, context=context)
     request |= _upload_model(client, request, package_in) | limit
     answer = client.post("/v1/served", **request)
+    for warning in answer.get("warnings", ()):
+        print_warning(warning)
     _report(client, _wait_or_stop(client, answer) if wait else answer, json)
 
 

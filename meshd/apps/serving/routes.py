@@ -166,7 +166,14 @@ class ModelsApi(Application):
         self._context.check_store()
         self.serving.controllers.start(request)
         await self._context.driver.wait_until(lambda: self._is_published(request.name))
-        return self.served_model(request.name)
+        warnings = []
+        if self._context.node.roll_calls:
+            warnings.append(
+                "in a lattice, names are checked only among nearby nodes. If a distant node also "
+                f"serves a model called {request.name}, clients can get answers from either; "
+                "choose a name that nobody else uses"
+            )
+        return replace(self.served_model(request.name), warnings=warnings)
 
     async def stop_serving(self, model: str) -> ServedModel:
         """Stop serving a model and unload its replicas.

@@ -222,6 +222,8 @@ class ServedModel(msgspec.Struct):
     """The controller's answer, if the request has `ask` and the status is `elsewhere`. It is null
     if that node did not answer in time, or runs release 0.4.0 or earlier.
     """
+    warnings: list[str] = []
+    """Human-readable warnings. Only the answer to a request to serve the model has any."""
 
 
 class FramesRequest(Request, frozen=True):
