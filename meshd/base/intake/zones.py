@@ -59,10 +59,24 @@ _IN_WORDS = re.compile(
 )
 """Pattern for a zone that a title describes in words. A group captures it, or else the whole."""
 
+_HINT = re.compile(
+    r"(?i)\btime(?:s|stamps)\b[^.;]{0,60}?\b(local)\b"
+    r"|\b((?:local|(?:station|site)(?:.s)?) time ?zones?|lokalzeit)\b"
+    r"|\btimes\W+(?:(?:are|in|all|given|shown)\W+){0,4}"
+    r"(?!unix|start|end|stop|last|next|list|sat\b)(?-i:([A-Z]{2,3}T|WIB|GPS|[A-Z][a-z]+ [Tt]ime))\b"
+    rf"|(?-i:\((?!WES?T|[ECMPL]T)({_ABBREVIATIONS})\))"
+)
+"""Pattern for looser wording of a zone, which counts only in a line that names no other zone."""
+
+_LABELLED_OFFSET = re.compile(r"(?i)\b(?:UTC|GMT)[ _]offset[\s:=,;\"]+(?=[+-]\d)")
+"""Pattern for the label in `UTC offset: +2`, which does not say that times are in UTC."""
+
 _IRRELEVANT = re.compile(
     r"(?i)\b(?:generated|exported|created|printed|updated|issued)\b(?:(?!times).){0,40}?"
     r"\d:\d\d(?::[\d.]+)?(?: ?[AP]M)? ?(?:(?-i:[A-Z]{1,4})\b)?(?:[+-][\d:]+)?"
     r"|\bnot (?:in )?local(?: times?)?|(?:coordinated )?universal time|greenwich mean time"
+    r"|\b(?:call|(?:support|office) hours)\b"
+    r"(?:(?!time).){0,40}?\d(?: ?[AP]M)? (?-i:[A-Z]{1,3}T)\b"
 )
 """Pattern for the parts of a title that imply no other zone than UTC, such as its own date."""
 
@@ -86,9 +100,14 @@ def zone_in_remarks(remarks: Iterable[str]) -> str:
     return _agreed([zone for line in remarks for zone in _zones_in(line)])
 
 
-def _zones_in(line: str) -> Iterator[str]:
-    text = _IRRELEVANT.sub(" ", _with_plain_minus(line))
-    is_about_time = re.search(r"(?i)time|zone|\btz\b|offset|epoch", text)
+def _zones_in(line: str) -> list[str]:
+    text = _LABELLED_OFFSET.sub("offset UTC", _IRRELEVANT.sub(" ", _with_plain_minus(line)))
+    hints = [found[found.lastindex or 0] for found in _HINT.finditer(text)]
+    return list(_stated_zones(text)) or hints
+
+
+def _stated_zones(text: str) -> Iterator[str]:
+    is_about_time = re.search(r"(?i)time|zone|\btz\b|offset|epoch|\([+-]\d\d:\d\d\)", text)
     for zone in _EXACT.findall(text):
         if is_about_time or (zone[0].isalpha() and rules_of(zone)):
             yield zone

@@ -14,7 +14,7 @@ from meshd.orbits.contacts.booking_check import BookingList, BookingRow, RowUse
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.queries.interchange.booking_status import use_of
-from meshd.queries.interchange.booking_times import booking_instant, booking_length
+from meshd.queries.interchange.booking_times import booking_instant, booking_length, stated_zone
 from protocols.errors import InputError
 from protocols.types import Instant
 
@@ -62,7 +62,8 @@ _COLUMNS = {
     "status": (
         "((CONTACT|BOOKING|PASS|RESERVATION)_?)?STATUS",
         "((CONTACT|BOOKING|PASS|RESERVATION)_?)?STATE",
-        r"\w*(STATUS|STATE)",
+        r"(?!PAYMENT|BILLING|INVOICE|WEATHER)\w*(STATUS|STATE)",
+        "STATUS_?(NAME|TEXT|LABEL|PROVIDER)",
     ),
 }
 """The patterns of the headings that each value may have, in order of preference."""
@@ -93,6 +94,7 @@ def table_bookings(file: str, text: str, reference: Instant | None) -> BookingLi
     rows = []
     refused = []
     unread = UnreadColumns()
+    zones: set[str] = set()
     for row in table:
         reader = _RowReader(row, layouts[tuple(row.header)], zone, reference)
         try:
@@ -101,10 +103,14 @@ def table_bookings(file: str, text: str, reference: Instant | None) -> BookingLi
             refused.append(RejectedEntry(row.line, "", error.code, error.message, file))
         else:
             unread.add(row, reader.used)
+            zones |= reader.zones
     if not refused and all(row.use is not RowUse.CANCEL for row in rows):
         # An operator cancels passes by copying their rows from the schedule, with their status.
         rows = [row._replace(use=RowUse.EITHER) for row in rows]
-    return BookingList(tuple(rows), tuple(refused), tuple(unread.notes()))
+    notes = list(unread.notes())
+    if zone and zone in zones and not is_utc(zone):
+        notes.append(f"times without a zone are read in {zone}, which a title or comment names")
+    return BookingList(tuple(rows), tuple(refused), tuple(notes))
 
 
 def _layout(header: Sequence[str]) -> dict[str, list[str]]:
@@ -128,6 +134,8 @@ class _RowReader:
         self, row: TableRow, layout: dict[str, list[str]], zone: str, reference: Instant | None
     ) -> None:
         self.used: list[str] = []
+        self.zones: set[str] = set()
+        """The zones that were taken for times which state none."""
         self._row = row
         self._layout = layout
         self._table_zone = zone
@@ -152,6 +160,9 @@ class _RowReader:
         satellite = re.sub(r"^(\d+)\.0$", r"\1", self._required("satellite"))  # as pandas saves it
         begin = self._instant("start", "start date")
         finish = self._finish(begin)
+        halves = re.findall(r"(?i)\d ?[AP]M\b", f"{self._cell('start')},{self._cell('end')}")
+        if len(halves) == 1 and self._cell("end") and finish - begin >= DAY // 2:
+            raise InputError("bad-time", "only one of its times has AM or PM; write it after both")
         return BookingRow(station, satellite, begin, finish, file, row.line, status=status, use=use)
 
     def _cell(self, value: str) -> str:
@@ -174,22 +185,31 @@ class _RowReader:
             for each in (value, "start date", "start", "end")
         )
         column = self._cell("time zone")
+        if column.isdigit() and int(column) and self._layout["time zone"] == ["ZONE"]:
+            advice = f"write UTC+{column}, or rename the column if it is no time zone"
+            raise InputError("bad-time", f"its zone {column} is not clear; {advice}")
         if own.lower() == "local":
             meant = column or self._table_zone
             return meant if column or (meant and not is_utc(meant)) else own
+        if _TIME_OF_DAY.match(self._cell(value)):  # In "12:00,12:10 PDT", both share the zone.
+            others += (stated_zone(self._cell(each)) for each in ("start", "end"))
         return next(filter(None, (own, column, self._table_zone, *others)), "")
 
     def _instant(self, value: str, date_column: str, days_later: int = 0) -> Instant:
         text = self._required(value)
         is_date_column = self._layout[value] == self._layout[date_column]
-        if is_date_column and ":" not in text and not text.isdigit():
+        is_bare_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text) and not self._cell("end")
+        if is_bare_date or (is_date_column and ":" not in text and not text.isdigit()):
             raise InputError("bad-time", f"its {value} has no time of day; add '{value} time'")
         if _TIME_OF_DAY.match(text):
             midnight = booking_instant(self._required(date_column))
             if midnight % DAY:
                 raise InputError("bad-time", f"its {date_column} must be a date, as 2026-06-28")
             text = f"{format_time(midnight + days_later * DAY)[:10]} {text}"
-        return booking_instant(text, self._zone(value), self._reference)
+        zone = self._zone(value)
+        if ":" in text and not stated_zone(text):
+            self.zones.add(zone)
+        return booking_instant(text, zone, self._reference)
 
     def _finish(self, begin: Instant) -> Instant:
         end = self._cell("end")

@@ -53,6 +53,12 @@ def booking_instant(text: str, zone: str = "", reference: Instant | None = None)
         raise InputError("bad-time", str(error)) from None
 
 
+def stated_zone(text: str) -> str:
+    """Return the zone that follows the time of day in a text, or "" if there is none."""
+    found = _DATE_AND_TIME.fullmatch(text) or _DATE_AND_TIME.fullmatch(f"2000-01-01 {text}")
+    return (found["zone"] or "") if found else ""
+
+
 def booking_length(text: str, unit: str) -> Duration:
     """Parse a duration such as `8m`, `00:08:00` or `PT8M`, or a number of its heading's `unit`.
 

@@ -41,6 +41,13 @@ def table(title, headings, cells):
     [
         ("All times are local (UTC+2)", "start,end", LOCAL),
         ("Time zone:,Europe/Oslo", "start (local),end (local)", LOCAL),
+        ("Support schedule, week 26 CEST", "start,end", LOCAL),
+        ("UTC offset: +2", "start,end", LOCAL),
+        ("Schedule (+02:00)", "start,end", LOCAL),
+        ("# call Bob at 09:00 PDT if this fails", "start,end", IN_UTC),
+        ("# support hours 9-17 CET", "start,end", IN_UTC),
+        ("Times in UTC for the local team", "start,end", IN_UTC),
+        ("", "date,start,end", "2026-06-28,14:33,14:41 CEST"),
         ("# times in CEST", "start,end", LOCAL),
         ("Times are UTC, not local time", "start,end", IN_UTC),
         ("Times in UTC - 28 June", "start,end", IN_UTC),
@@ -72,6 +79,15 @@ def test_each_layout_gives_the_same_pass(title, headings, cells):
         ("Times are in Oslo time", "start,end", LOCAL, "'Oslo time'"),
         ("Passes (Norwegian time)", "start,end", LOCAL, "'Norwegian time'"),
         ("Local time, not UTC", "start,end", LOCAL, "not clear"),
+        ("Times below are local", "start,end", LOCAL, "'local'"),
+        ("Local timezone", "start,end", LOCAL, "not clear"),
+        ("Times are in the station's time zone", "start,end", LOCAL, "not clear"),
+        ("All times Tokyo time", "start,end", LOCAL, "'Tokyo time'"),
+        ("Times are NZT", "start,end", LOCAL, "'NZT'"),
+        ("Pass schedule (AEST)", "start,end", LOCAL, "'AEST'"),
+        ("", "start,end,zone", f"{IN_UTC},3", "UTC+3"),
+        ("", "start,duration", "2026-06-28,8m", "no time of day"),
+        ("", "date,start,end", "2026-06-28,1:00,1:10 PM", "AM or PM"),
         ("Week 26 (CET)", "start,end", LOCAL, "'CET'"),
         ("", "start,end", f"{LOCAL}\nAll times local", "'local'"),
         ("", "start,end", f"{LOCAL}\n# times in IST", "'IST'"),
@@ -89,6 +105,17 @@ def test_an_unclear_time_books_nothing(title, headings, cells, reason):
     found = table(title, headings, cells)
     assert not found.rows
     assert reason in found.refused[0].reason
+
+
+def test_a_comment_that_shifts_the_times_is_pointed_out():
+    comment = "# Station Kiruna, Europe/Stockholm"
+    assert "read in Europe/Stockholm" in table(comment, "start,end", LOCAL).warnings[0]
+    assert not table(comment, "start utc,end utc", IN_UTC).warnings
+
+
+def test_only_the_status_of_the_pass_decides_whether_it_is_rented():
+    assert table("", "start,end,payment status", f"{IN_UTC},pending").rows[0].use is RowUse.EITHER
+    assert table("", "start,end,status_name", f"{IN_UTC},DECLINED").rows[0].use is RowUse.CANCEL
 
 
 def schedule(*rows):
