@@ -107,7 +107,7 @@ class LogChunk(msgspec.Struct, frozen=True, array_like=True):
     text: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
 
 
-class ChildReport(msgspec.Struct, frozen=True, array_like=True, tag="child-report"):
+class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-report"):
     """The answer of a child's host to `StartChild` and `PollChild`."""
 
     child: ChildId
@@ -117,6 +117,8 @@ class ChildReport(msgspec.Struct, frozen=True, array_like=True, tag="child-repor
     """Number of outcomes that precede those in this report."""
     outcomes: Annotated[tuple[ShardOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
     log: Annotated[tuple[LogChunk, ...], Meta(max_length=LOG_CHUNKS_MAX)] = ()
+    unpassed: Text | None = None
+    """The child's warning that a shard has run without the files of earlier stages, if any."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

@@ -25,7 +25,7 @@ from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
-from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
+from meshd.scheduler.jobs.states import FILES_UNPASSED, JobRow, Phase, job_specs, read_job_row
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
@@ -236,7 +236,10 @@ class ChildHost:
         log = _log_since(job, poll.log_first)
         is_all = poll.first + len(outcomes) >= len(child.outcomes)
         is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
-        report = ChildReport(poll.child, _end_code(job) * is_all, poll.first, outcomes, log)
+        unpassed = (job.row.run_warnings or {}).get(FILES_UNPASSED)
+        report = ChildReport(
+            poll.child, _end_code(job) * is_all, poll.first, outcomes, log, unpassed
+        )
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored
         pushes: list[Effect] = [push(poll.sink, cid, now) for cid in outputs if cid is not None]

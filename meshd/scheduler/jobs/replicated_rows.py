@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.following import START_KEY, START_PIECE_KEY, started
 from meshd.scheduler.jobs.states import (
+    FILES_UNPASSED,
     JobRow,
     JobStatus,
     JobView,
@@ -32,7 +33,7 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY
 from protocols.appended import LastFieldOptional, shortened
-from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
+from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_, Text
 from protocols.errors import UNREADABLE
 from protocols.guard import Incarnation, Row, Term
 from protocols.job import Requester
@@ -58,6 +59,9 @@ Only the results that were delivered to the latest sink are valid.
 
 FOUNDERS_KEY = "founders"
 """Key of the row that has the incarnations of the first guardians from before the job existed."""
+
+UNPASSED_KEY = "unpassed"
+"""Key of the row with the warning `FILES_UNPASSED`, the only one that arises before a job's end."""
 
 TERM_BITS = 20
 """Number of low bits of a lease epoch that count offers. The higher bits hold the Raft term.
@@ -171,11 +175,21 @@ def abridged(message: str) -> str:
 
 
 def result_rows(job: LedJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
-    """Encode delivered shards as replicated rows, keyed by the job's current sink."""
+    """Encode delivered shards as replicated rows, keyed by the job's current sink.
+
+    The job's warning goes with them, so that no doubtful result is committed without it.
+    """
     sink = len(job.row.sinks)
-    return {
+    rows = {
         _result_key(sink, i): msgspec.msgpack.encode(shortened(row)) for i, row in shards.items()
     }
+    return rows | warning_row(job.row) if job.row.run_warnings else rows
+
+
+def warning_row(row: JobRow) -> dict[str, bytes]:
+    """Return the replicated row with the warning of a running job, if it has one."""
+    text = (row.run_warnings or {}).get(FILES_UNPASSED)
+    return {UNPASSED_KEY: text.encode()} if text else {}
 
 
 def sink_row(job: LedJob, sink: NodeId) -> dict[str, bytes]:
@@ -264,8 +278,8 @@ class RecordCheck:
         elif failed := _FAILED.fullmatch(key):
             if int(failed[1]) >= self._runs or read_shard_row(value).phase is not Phase.WAITING:
                 raise ValueError("the row is not a failed shard of this job")
-        elif _SINK.fullmatch(key):
-            msgspec.convert(value.decode(), Node_)
+        elif key == UNPASSED_KEY or _SINK.fullmatch(key):
+            msgspec.convert(value.decode(), Text if key == UNPASSED_KEY else Node_)
         elif key == FOUNDERS_KEY:
             _founders.decode(value)
         elif key == END_KEY:
@@ -296,6 +310,8 @@ def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
     row = decode_job_row(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
     if START_KEY in rows:
         row = started(row, rows)
+    if UNPASSED_KEY in rows:
+        row = replace(row, run_warnings={FILES_UNPASSED: rows[UNPASSED_KEY].decode()})
     return end_of(replace(row, sinks=(*row.sinks, *sinks_of(rows).values())), rows)
 
 

@@ -26,6 +26,7 @@ from meshd.scheduler.jobs.coordinator.reuse import Reuse
 from meshd.scheduler.jobs.coordinator.setbacks import Damage, Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
@@ -67,6 +68,7 @@ class Leases:
         self._loads = loads
         self._directory = router.directory
         self._store = store
+        self._replicator = replicator
         inputs = HeldInputs(router)
         self.checkpoints = checkpoints = Checkpoints(me, store, replicator, holds, router.pace)
         self.grants = LeaseGrants(me, router, loads, store, replicator, rule, checkpoints, inputs)
@@ -94,6 +96,7 @@ class Leases:
             case LogOutput(text=text):
                 job.log.add(now, shard, source, text, message.stdout_offset)
                 warned = unpassed_files.check_log(self._store, job, shard, text)
+                warned += self._replicate_warning(job, now) if warned else []
                 return [*warned, ReportJob(job.name, "said", shard, source)]
             case CheckpointSaved():
                 return self.checkpoints.on_saved(job, source, message)
@@ -177,7 +180,8 @@ class Leases:
         effects: list[Effect] = []
         if producer is not None and not is_plain:
             self.reuse.record(job, producer)
-            effects += unpassed_files.check_run(self._store, self._directory, job, producer)
+            if warned := unpassed_files.check_run(self._store, self._directory, job, producer):
+                effects += [*warned, *self._replicate_warning(job, now)]
         effects += self.deliveries.announce_result(job, number, now)
         if producer is None:
             return [*effects, *self._add_copy(job, shard, now)]
@@ -207,6 +211,12 @@ class Leases:
             started = self.grants.start_gang(job, job.gangs.get(shard, ()), now)
             return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
         return effects
+
+    def _replicate_warning(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Propose a new warning at once, since a later leader may adopt the doubtful output."""
+        if not job.running or not self._replicator.is_replicated(job.name):
+            return []
+        return self._replicator.propose(job.name, warning_row(job.row), now)
 
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.
