@@ -36,6 +36,8 @@ MESSAGE_CHARS_MAX = 255
 class StandingOrder(LastFieldOptional, frozen=True, array_like=True, tag="stand"):
     """An origin's request to run a program on each matching file that the receiver publishes."""
 
+    optional_items = 2
+
     job: Job_
     """The job's identity, which differs between two jobs that had the same name."""
     pattern: FileName
@@ -51,6 +53,11 @@ class StandingOrder(LastFieldOptional, frozen=True, array_like=True, tag="stand"
     """The time at which a user asked for this program, or None for the job's first.
 
     It tells apart two programs to which an origin that was restored has given the same version.
+    """
+    collected_through: Nanoseconds | None = None
+    """The latest `published_at` of the receiver's results whose records the origin has dropped.
+
+    The origin cannot deduplicate these, so a member whose job has expired must not repeat them.
     """
 
 
@@ -93,6 +100,8 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
 class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outcomes"):
     """A member's answer to an order or a stop, and its announcement of results."""
 
+    optional_items = 2
+
     job: Job_
     state: Code
     """One of "fetching", "running", "stopping" and "stopped", or the code of a refusal."""
@@ -111,6 +120,8 @@ class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outco
     """Time of the oldest file whose result the member may still announce, or 0 if not given."""
     issued_at: Nanoseconds | None = None
     """The `issued_at` of the latest order that the member has received."""
+    incarnation: Nanoseconds | None = None
+    """A number that changes when the member accepts the job anew, or is restored from a backup."""
 
 
 class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collected"):

@@ -66,6 +66,7 @@ MILD_PROBLEMS = (
     "files-full",
     "standing-expired",
     "standing-full",
+    "standing-reset",
     "standing-result-lost",
     "store-filling",
     "store-full",

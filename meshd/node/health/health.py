@@ -74,6 +74,7 @@ INCIDENTS = (
     "file-refused",
     "standing-expired",
     "standing-full",
+    "standing-reset",
     "standing-result-lost",
 )
 """The codes of the notes that count as one-off problems."""

@@ -165,7 +165,13 @@ class Collection:
             is_old = result.stored_at <= arrived_by and number < job.last
             return is_deleted and is_old and number <= job.row.released
 
-        return [job.forget(each) for each in list(takewhile(is_needless, member.numbers.values()))]
+        needless = list(takewhile(is_needless, member.numbers.values()))
+        if not needless:
+            return []
+        dates = (job.results[number].outcome.published_at for number in needless)
+        through = max(member.row.collected_through or 0, *dates)
+        member.row = replace(member.row, collected_through=through)
+        return [member.persist(), *map(job.forget, needless)]
 
     # --- damage ---------------------------------------------------------------------------------
 

@@ -33,6 +33,8 @@ class OrderRow(msgspec.Struct, frozen=True, array_like=True):
     skipped: int = 0
     successor: StandingOrder | None = None
     """A later order, which takes over once all blobs of its program have arrived."""
+    accepted_at: Instant = 0
+    """The time at which this node took the job on, or 0 if an earlier release wrote the row."""
 
 
 class TaskRow(msgspec.Struct, frozen=True, array_like=True):

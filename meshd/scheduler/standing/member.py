@@ -44,6 +44,7 @@ from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
 from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.job_ids import is_task
+from meshd.scheduler.jobs.restored_rows import RESTORED_ROW
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
@@ -51,7 +52,7 @@ from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
 from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow
 from meshd.scheduler.standing.removals import Removals
 from meshd.scheduler.standing.tasks import ENDS, START_RETRY_NS, Tasks
-from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.bounds import NANOSECONDS_MAX, PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -116,6 +117,8 @@ class StandingMember:
             self._courier, ANSWER_BACKOFF
         )
         """The next report of each job that has news, uncollected results or blobs to request."""
+        self._restored_at: Instant = 0
+        """The time of this node's latest declared restore, or 0 if there was none."""
         self._removals = Removals(me, files, scheduler, self._duties.values)
         self._tasks = Tasks(me, router, scheduler, blobs, self._removals)
 
@@ -202,6 +205,8 @@ class StandingMember:
             elif key.startswith(TASK_ROW):
                 row = msgpack.decode(value, type=TaskRow)
                 tasks[row.origin, row.job].append(row)
+            elif key == RESTORED_ROW:
+                self._restored_at = int(value)
         effects: list[Effect] = []
         for duty in self.view():
             duty.missing = {cid for cid in duty.program if cid not in self._blobs.pins}
@@ -262,14 +267,17 @@ class StandingMember:
         since = self._router.clocks.local_time(origin, order.since)
         if since > steady.latest(steady.read(now)) + CLOCK_TOLERANCE_NS:
             since = max(0, now - ORDER_AGE_NS)
-        row = OrderRow(origin, replace(self._for_this_node(order), since=since))
+        row = OrderRow(origin, replace(self._for_this_node(order), since=since), accepted_at=now)
         duty = Duty(row, steady.read(now))
         self._duties[duty.key] = duty
         duty.missing = set(duty.program)
         self._hold(duty, duty.program)
         effects: list[Effect] = [duty.persist()]
+        collected = order.collected_through
+        if collected is None or collected > steady.read(now) - ORPHANED_NS:
+            collected = -1  # The job cannot have expired since, so this is another disk's clock.
         for file in filter(self._files.is_final, self._files.view()):
-            if steady.latest(file.published_at) >= since:
+            if steady.latest(file.published_at) >= since and file.published_at > collected:
                 effects += self._enqueue(duty, file, now)
         return persist_first([*effects, *self._start(duty, now), *self._report(duty, now)])
 
@@ -479,6 +487,7 @@ class StandingMember:
             version=row.order.version,
             oldest_at=next(iter(duty.published.values()), 0),
             issued_at=duty.latest_order.issued_at,
+            incarnation=(row.accepted_at + self._restored_at) % NANOSECONDS_MAX,
         )
         sent = self.retries.send(duty.key, [row.origin], report, now)
         if duty.is_over:

@@ -278,6 +278,7 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
+        order = replace(order, collected_through=job.members[node].row.collected_through)
         if self._router.directory.supports(node, abilities.RESERVATIONS):
             return order
         return replace(order, spec=without_reservations(order.spec))
@@ -304,7 +305,8 @@ class StandingOrigin:
         if job is None or job.row.order.job != report.job or node not in job.members:
             return [self._courier.send(node, StandingStop(report.job, discard=True), now)]
         member = job.members[node]
-        effects = self._on_version(job, member, report, now)
+        effects = self._on_incarnation(member, report)
+        effects += self._on_version(job, member, report, now)
         effects += self._on_state(job, member, report, now)
         known: list[JobId] = []
         for outcome in report.outcomes:
@@ -320,6 +322,18 @@ class StandingOrigin:
             )
         effects += self._collection.forget_confirmed(job, member, report, now)
         return [*effects, *self._fetch(job, member, now)]
+
+    def _on_incarnation(self, member: MemberProgress, report: StandingReport) -> list[Effect]:
+        """Record a member's incarnation, and report a problem if it has lost its earlier state."""
+        before = member.row
+        if report.incarnation in (None, before.incarnation):
+            return []
+        member.row = replace(before, incarnation=report.incarnation)
+        # A member that had stopped had nothing to lose, and 0 only follows a change of release.
+        if before.incarnation is None or before.state == "stopped" or not report.incarnation:
+            return [member.persist()]
+        name = self._router.directory.name_of(before.node)
+        return [member.persist(), Note("standing-reset", {"job": before.job, "member": name})]
 
     def _on_version(
         self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant

@@ -52,6 +52,10 @@ class MemberRow(msgspec.Struct, frozen=True, array_like=True):
     skipped: int = 0
     version: int = 0
     """The version of the program that the node runs, or 0 if that is not known."""
+    incarnation: int | None = None
+    """The latest incarnation that the node has reported, or None before the first."""
+    collected_through: Instant | None = None
+    """The latest `published_at` of the node's confirmed results whose records have been dropped."""
 
 
 class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
