@@ -22,7 +22,7 @@ A job with several stages has one table per stage, which lists the stages that i
 
     [stages.sum]
     kind = "command"
-    command = ["sort", "-m"]
+    command = ["sort"]
     after = ["map"]
     takes = "all"                  # or "each": shard by shard
 """
