@@ -30,7 +30,7 @@ async def test_a_user_cannot_force_the_removal_of_outputs_without_a_record(fast_
     job = await leave_outputs(shared)
     removals = shared.daemon.node.scheduler.removals
     body = {"outputs": True, "force": True}
-    answer = await shared.ask(shared.token("work"), "POST", f"jobs/{job}/remove", body)
+    answer = await shared.ask(shared.token("read", "manage"), "POST", f"jobs/{job}/remove", body)
     assert answer.is_error and removals.unrecorded_outputs(job)
     await shared.daemon.api.job_removal.remove(job, RemoveJobRequest(**body))
     assert not removals.unrecorded_outputs(job)
