@@ -8,7 +8,7 @@ from tests.cli.conftest import meshd, up
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.parametrize("isl", ["lattice", "grid"])
+@pytest.mark.parametrize("isl", ["lattice", "nearest"])
 def test_only_a_lattice_warns_that_a_name_may_be_taken(isl, tmp_path):
     up(tmp_path, "--name", "a", "--constellation", "D:20000:55:3/1/0", "--isl", isl)
     try:

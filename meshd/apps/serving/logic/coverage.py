@@ -124,9 +124,9 @@ class CoverageReader:
 
     def is_late(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node that can host a replica is out of contact in a pass that is due."""
-        if not self.is_able(node) or self._router.plan is None:
+        if not self.is_able(node) or not self.is_pass_due(node, now):
             return False
-        return not self._router.is_reachable(node, now, NO_WAIT) and self.is_pass_due(node, now)
+        return not self._router.is_reachable(node, now, NO_WAIT)
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
