@@ -54,7 +54,7 @@ _IN_WORDS = re.compile(
     r"(?: saving)? ?time(?:s|stamps?)?|ortszeit|heure locale|hora local)\b"
     r"|\b(?:time(?:s|stamps?)?|epochs?|aos|los)\W+(?:(?:are|is|in|all|given|shown)\W+){0,4}"
     r"(local|eastern|central|mountain|pacific|(?:(?<=in )|(?<=are ))[a-z]+(?: [a-z]+)? time)\b"
-    r"|\((local|(?!unix)[a-z ]{2,30} time)\)"
+    r"|\((local|(?!unix|real)[a-z ]{2,30} time)\)"
     r"|\b(?:time ?zone|tz)(?: is |\s*[:=,;\t])[\s,;\"]*([\w+:.-]+)"
 )
 """Pattern for a zone that a title describes in words. A group captures it, or else the whole."""

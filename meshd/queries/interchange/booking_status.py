@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from meshd.base.names import fold
 from meshd.orbits.contacts.booking_check import RowUse
 from protocols.errors import InputError
@@ -22,6 +24,11 @@ _NOT_RENTED = (
     *("notbooked", "notscheduled", "notconfirmed"),
 )
 """The statuses of a pass that is not rented, not yet or no longer, written like `_RENTED`."""
+
+
+def denies_rental(status: str) -> bool:
+    """Return whether a further status of a row speaks against booking its pass."""
+    return bool(re.search("(?i)cancel|reject|fail|declin|denied|refus|withdr", status))
 
 
 def use_of(status: str) -> RowUse:

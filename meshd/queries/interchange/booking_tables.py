@@ -13,7 +13,7 @@ from meshd.base.intake.zones import IN_ZONE, ZONE_COLUMN, is_utc, zone_in_headin
 from meshd.orbits.contacts.booking_check import BookingList, BookingRow, RowUse
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import DAY, format_time
-from meshd.queries.interchange.booking_status import use_of
+from meshd.queries.interchange.booking_status import denies_rental, use_of
 from meshd.queries.interchange.booking_times import booking_instant, booking_length, stated_zone
 from protocols.errors import InputError
 from protocols.types import Instant
@@ -58,6 +58,7 @@ _COLUMNS = {
         f"{_DURATION}(_H+_MM_SS)?",
     ),
     "time zone": (f"ZONE|{ZONE_COLUMN}",),
+    "local zone": (f"(LOCAL|STATION|SITE)_?({ZONE_COLUMN})",),
     "time scale": ("TIME_?(SYSTEM|SCALE)",),
     "status": (
         "((CONTACT|BOOKING|PASS|RESERVATION)_?)?STATUS",
@@ -85,7 +86,8 @@ def table_bookings(file: str, text: str, reference: Instant | None) -> BookingLi
         raise InputError("bad-bookings", f"this is not {wanted}; {describe(text)}") from None
     table = list(found)
     footnotes = [" ".join(row.values) for row in table if sum(map(bool, row.values)) < 3]
-    zone = zone_in_remarks([*(table[0].remarks if table else ()), *footnotes])
+    remarks = [*(table[0].remarks if table else ()), *footnotes]
+    zone = zone_in_remarks(remarks)
     filled = {name for row in table for name, cell in row.cells.items() if cell}
     layouts = {
         header: _layout([name for name in header if name in filled])
@@ -110,6 +112,11 @@ def table_bookings(file: str, text: str, reference: Instant | None) -> BookingLi
     notes = list(unread.notes())
     if zone and zone in zones and not is_utc(zone):
         notes.append(f"times without a zone are read in {zone}, which a title or comment names")
+    if "" in zones and any(map(str.strip, remarks)):
+        notes.append(
+            "times without a zone are read as UTC, as no zone was recognised in the titles and "
+            "comments; name it in the headings, as in 'start (UTC)'"
+        )
     return BookingList(tuple(rows), tuple(refused), tuple(notes))
 
 
@@ -149,9 +156,7 @@ class _RowReader:
         status = self._cell("status")
         use = use_of(status) if self._layout["status"] else RowUse.EITHER
         for name, cell in row.cells.items():
-            is_veto = name.endswith(("STATUS", "STATE")) and re.search(
-                "(?i)cancel|reject|fail", cell
-            )
+            is_veto = name.endswith(("STATUS", "STATE")) and denies_rental(cell)
             if is_veto and use is not RowUse.CANCEL:
                 raise InputError("bad-booking", f"its {row.headings[name]} is {cell!r}")
         if (scale := self._cell("time scale")) and not is_utc(scale):
@@ -189,6 +194,7 @@ class _RowReader:
             advice = f"write UTC+{column}, or rename the column if it is no time zone"
             raise InputError("bad-time", f"its zone {column} is not clear; {advice}")
         if own.lower() == "local":
+            column = column or self._cell("local zone")
             meant = column or self._table_zone
             return meant if column or (meant and not is_utc(meant)) else own
         if _TIME_OF_DAY.match(self._cell(value)):  # In "12:00,12:10 PDT", both share the zone.
@@ -202,6 +208,7 @@ class _RowReader:
         if is_bare_date or (is_date_column and ":" not in text and not text.isdigit()):
             raise InputError("bad-time", f"its {value} has no time of day; add '{value} time'")
         if _TIME_OF_DAY.match(text):
+            self._check_zone_of_date(date_column, stated_zone(text) or self._zone(value))
             midnight = booking_instant(self._required(date_column))
             if midnight % DAY:
                 raise InputError("bad-time", f"its {date_column} must be a date, as 2026-06-28")
@@ -210,6 +217,13 @@ class _RowReader:
         if ":" in text and not stated_zone(text):
             self.zones.add(zone)
         return booking_instant(text, zone, self._reference)
+
+    def _check_zone_of_date(self, date_column: str, zone: str) -> None:
+        """Refuse a date in UTC beside a local time of day, which could be a day off."""
+        for name in self._layout[date_column]:
+            if is_utc(zone_in_heading(self._row.headings[name])) and not is_utc(zone):
+                message = f"its date is in UTC, but its time is in {zone}; use one zone for both"
+                raise InputError("bad-time", message)
 
     def _finish(self, begin: Instant) -> Instant:
         end = self._cell("end")

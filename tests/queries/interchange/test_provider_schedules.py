@@ -42,6 +42,8 @@ def table(title, headings, cells):
         ("All times are local (UTC+2)", "start,end", LOCAL),
         ("Time zone:,Europe/Oslo", "start (local),end (local)", LOCAL),
         ("Support schedule, week 26 CEST", "start,end", LOCAL),
+        ("Schedule (real time)", "start,end", IN_UTC),
+        ("", "start (local),end (local),Local Time Zone", f"{LOCAL},Europe/Oslo"),
         ("UTC offset: +2", "start,end", LOCAL),
         ("Schedule (+02:00)", "start,end", LOCAL),
         ("# call Bob at 09:00 PDT if this fails", "start,end", IN_UTC),
@@ -88,6 +90,8 @@ def test_each_layout_gives_the_same_pass(title, headings, cells):
         ("", "start,end,zone", f"{IN_UTC},3", "UTC+3"),
         ("", "start,duration", "2026-06-28,8m", "no time of day"),
         ("", "date,start,end", "2026-06-28,1:00,1:10 PM", "AM or PM"),
+        ("", "date (UTC),start (UTC+9),end (UTC+9)", "2026-06-28,1:00,1:10", "one zone for both"),
+        ("", "start,end,status,state", f"{IN_UTC},ok,DECLINED", "'DECLINED'"),
         ("Week 26 (CET)", "start,end", LOCAL, "'CET'"),
         ("", "start,end", f"{LOCAL}\nAll times local", "'local'"),
         ("", "start,end", f"{LOCAL}\n# times in IST", "'IST'"),
@@ -111,6 +115,12 @@ def test_a_comment_that_shifts_the_times_is_pointed_out():
     comment = "# Station Kiruna, Europe/Stockholm"
     assert "read in Europe/Stockholm" in table(comment, "start,end", LOCAL).warnings[0]
     assert not table(comment, "start utc,end utc", IN_UTC).warnings
+
+
+@pytest.mark.parametrize("title", ["Beijing Time", "Schedule - local", "# norsk tid"])
+def test_a_title_that_is_not_understood_is_never_skipped_in_silence(title):
+    assert "read as UTC" in table(title, "start,end", LOCAL).warnings[0]
+    assert not table(title, "start utc,end utc", IN_UTC).warnings
 
 
 def test_only_the_status_of_the_pass_decides_whether_it_is_rented():
