@@ -5,7 +5,7 @@ MAKEFLAGS += --no-print-directory --silent
 unexport PYTHONDONTWRITEBYTECODE # or each daemon that a test starts compiles meshd for itself: 1 s
 
 SEED ?= 1
-SEEDS ?= 500
+MINUTES ?= 60
 ARGS ?=
 PREFIX ?= ~/.local
 PYTHON ?=
@@ -91,8 +91,12 @@ bench: setup ## Run the benchmarks (ARGS=kernel selects one, ARGS=--write update
 sim: setup ## Run one simulated experiment: make sim SEED=7
 	$(BIN)/meshsim run quickstart --seed $(SEED)
 
-swarm: setup ## Simulate random meshes under random faults: make swarm SEEDS=500
+swarm: setup ## Simulate random meshes under random faults, on fresh seeds: make swarm MINUTES=60
+ifdef SEEDS
 	$(BIN)/meshsim swarm --seeds $(SEEDS) --processes 2
+else
+	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.swarm --minutes $(MINUTES) $(ARGS)
+endif
 
 mutants: setup ## Check that the swarm catches every planted bug within 200 seeds
 	$(BIN)/python -m tests.mutants --seeds 200

@@ -7,19 +7,21 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import signal
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ProcessPoolExecutor, as_completed
-from contextlib import ExitStack
+from concurrent.futures import FIRST_COMPLETED, BrokenExecutor, Future, ProcessPoolExecutor, wait
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import product
 
 from meshd.base.child_python import safe_path
+from protocols.errors import MeshError
 from sim.fuzz.seed_run import SeedResult, run_seed
 
-SEEDS_PER_TASK = 10
-"""Number of seeds sent to a worker process at a time. A second process repeats the last one."""
+SEEDS_PER_REPETITION = 10
+"""Number of seeds of which a second process repeats one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +55,15 @@ class CampaignResult:
     failed: list[SeedResult] = field(default_factory=list)
     costs: list[SeedCost] = field(default_factory=list)
     """The cost of each seed, without the repetitions that check determinism."""
+    results: dict[int, SeedResult] = field(default_factory=dict)
+    """The first result of each seed."""
 
     def add(self, result: SeedResult) -> None:
+        """Count the first run of a seed, or compare a repetition with that run."""
+        first = self.results.setdefault(result.seed, result)
+        if first is not result:
+            self.check_same_trace(first, result)
+            return
         self.seeds += 1
         self.faults.update(result.faults)
         self.shapes[result.shape] += 1
@@ -72,7 +81,7 @@ class CampaignResult:
     def check_same_trace(self, first: SeedResult, second: SeedResult) -> None:
         """Compare two runs of the same seed, and record a failure if their traces differ."""
         self.rerun += 1
-        if first.trace_hash != second.trace_hash and not first.violated:
+        if (first.trace_hash != second.trace_hash or second.violated) and not first.violated:
             hashes = f"{first.trace_hash[:12]} and {second.trace_hash[:12]}"
             first.violated = "one seed gives one trace"
             first.details = f"{first.violated}: two values of PYTHONHASHSEED gave {hashes}"
@@ -89,39 +98,57 @@ def run_campaign(
         report: A progress callback, called with the totals after each run.
     """
     campaign = CampaignResult()
-    results: dict[int, SeedResult] = {}
     for result in _run_all(seeds, jobs):
-        first = results.setdefault(result.seed, result)
-        if first is result:
-            campaign.add(result)
-        else:
-            campaign.check_same_trace(first, result)
+        campaign.add(result)
         report(campaign)
     return campaign
 
 
 def _run_all(seeds: Sequence[int], jobs: int) -> Iterator[SeedResult]:
-    chunks = [seeds[i : i + SEEDS_PER_TASK] for i in range(0, len(seeds), SEEDS_PER_TASK)]
-    if jobs == 1:
-        for chunk in chunks:
-            yield from run_seeds(chunk)
-        return
+    return map(_run_timed, seeds) if jobs == 1 else run_in_workers(seeds, jobs)
+
+
+def run_in_workers(seeds: Iterable[int], jobs: int) -> Iterator[SeedResult]:
+    """Run seeds in worker processes, and yield the result of each run and each repetition.
+
+    A seed is taken only when a worker is free, so the results so far can decide which it is.
+
+    Raises:
+        MeshError: "worker-died" if a worker process has died.
+    """
+    numbered = enumerate(seeds)
+    repetitions = [deque[int]() for _ in range(jobs)]
+    running: dict[int, tuple[int, Future[SeedResult]]] = {}
     with ExitStack() as stack:
         pools = [stack.enter_context(_pool(number)) for number in range(jobs)]
-        futures: list[Future[list[SeedResult]]] = []
-        for number, chunk in enumerate(chunks):
-            futures.append(pools[number % jobs].submit(run_seeds, chunk))
-            futures.append(pools[(number + 1) % jobs].submit(run_seeds, chunk[-1:]))
-        try:
-            for future in as_completed(futures):
-                yield from future.result()
-        except BaseException:
-            for future in futures:
-                future.cancel()
-            raise
+        while True:
+            for worker in sorted(set(range(jobs)) - set(running)):
+                if repetitions[worker]:
+                    seed = repetitions[worker].popleft()
+                elif taken := next(numbered, None):
+                    number, seed = taken
+                    if number % SEEDS_PER_REPETITION == 0:
+                        repetitions[(worker + 1) % jobs].append(seed)
+                else:
+                    continue
+                running[worker] = seed, pools[worker].submit(_run_timed, seed)
+            if not running:
+                return
+            wait([future for _, future in running.values()], return_when=FIRST_COMPLETED)
+            for worker in [each for each in running if running[each][1].done()]:
+                yield _result_of(*running.pop(worker))
 
 
-def _pool(number: int) -> ProcessPoolExecutor:
+def _result_of(seed: int, future: Future[SeedResult]) -> SeedResult:
+    try:
+        return future.result()
+    except BrokenExecutor:
+        message = f"the process that ran seed {seed} has died; it may need more memory"
+        raise MeshError("worker-died", message) from None
+
+
+@contextmanager
+def _pool(number: int) -> Iterator[ProcessPoolExecutor]:
     """Start a pool of one worker process whose PYTHONHASHSEED is `number + 1`.
 
     An interpreter reads the variable only at startup, so the worker is started immediately.
@@ -130,22 +157,30 @@ def _pool(number: int) -> ProcessPoolExecutor:
     os.environ["PYTHONHASHSEED"] = str(number + 1)
     try:
         with safe_path():
-            pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
-            pool.submit(os.getpid).result()
+            context = multiprocessing.get_context("spawn")
+            pool = ProcessPoolExecutor(1, context, signal.signal, (signal.SIGINT, signal.SIG_IGN))
+            worker = pool.submit(os.getpid).result()
     finally:
         if before is None:
             del os.environ["PYTHONHASHSEED"]
         else:
             os.environ["PYTHONHASHSEED"] = before
-    return pool
-
-
-def run_seeds(seeds: Iterable[int]) -> list[SeedResult]:
-    return [_run_timed(seed) for seed in seeds]
+    with pool:
+        try:
+            yield pool
+        except BaseException:  # Do not wait for the seed that is running.
+            for child in multiprocessing.active_children():
+                if child.pid == worker:
+                    child.kill()
+            raise
 
 
 def _run_timed(seed: int) -> SeedResult:
     began = time.process_time()
-    result = run_seed(seed)
+    try:
+        result = run_seed(seed)
+    except MeshError as error:
+        invariant = "a generated scenario can be run"
+        result = SeedResult(seed, invariant, f"{invariant}: {error.message}", shape="unknown")
     result.cpu_s = time.process_time() - began
     return result

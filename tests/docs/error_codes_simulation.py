@@ -21,7 +21,7 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Experiments (meshsim)": {
         "worker-died": (
-            "The process of a run died, and died again when retried.",
+            "The process of a run died. A sweep tries such a run twice.",
             "Give it more memory, or reduce `--processes`.",
         ),
         "bad-scenario": (
