@@ -33,6 +33,7 @@ from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
 from sim.faults.announcements import announce_outage
 from sim.history.log import HistoryLog
+from sim.invariants.overtime import await_work
 from sim.invariants.packets import packets_so_far
 from sim.lazy_world import LazyWorld
 from sim.outcomes.lazy_census import LazyCensus
@@ -124,6 +125,8 @@ class NodeMesh:
         self.job_client = JobClient(world)
         self.file_client = FileClient(world)
         self._operator = MeshOperator(world)
+        self._end = scenario.end
+        self._overtime = scenario.liveness.overtime if scenario.liveness else None
         self._table = self._action_table()
 
     def _action_table(self) -> dict[type, Callable[[Any], str | None]]:
@@ -331,6 +334,9 @@ class NodeMesh:
             self.users.recovered_at = self.now
 
     def _check_liveness(self, action: Settled) -> None:
+        if self._overtime and self.world.checker and self.now == self._end:
+            limit_ns = parse_duration(self._overtime)
+            await_work(self.world, self.recorder, self.world.checker.reached, limit_ns)
         if self.users:
             self.users.final_reads()
         if self._clients:

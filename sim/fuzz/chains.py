@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshd.orbits.sky.timescale import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
+from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Destroy, Kill, Outage, Pause, Retry, Submit, Wipe
 from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
 
@@ -29,9 +30,6 @@ RERUN_S = 30.0
 
 FAULTS_END_S = 120
 """Time by which every fault is over."""
-
-RECOVERY_S = 120
-"""Time within which all work must be done after the last fault."""
 
 LOSS_RECOVERY_S = 900
 """Time for recovery if a node loses its files, since shards and copies first wait for it."""
@@ -95,7 +93,7 @@ class ChainScenario:
             name=name,
             question="Is every output published and taken once, whatever fails meanwhile?",
             method=f"{len(self._names)} cabled nodes; {faults}.",
-            expectation=f"No invariant breaks. {recovery_s} s after the last fault all is well.",
+            expectation="No invariant breaks, and the mesh recovers in time.",
             duration=end,
             members=self._names,
             cables=tuple(map(Cable, combinations(self._names, 2))),

@@ -33,6 +33,8 @@ from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
+from sim.fuzz.recovery_time import RECOVERY_S as RECOVERY_S
+from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.sky_updates import SkyUpdateScenario
@@ -80,9 +82,6 @@ BURST_SHARE = 0.15
 THIN_SHARE = 3 / 4
 """Probability that such a mesh also has thin links, if it has explicit contacts."""
 
-RECOVERY_S = 120
-"""Time in seconds that the mesh has to recover after all faults have ended."""
-
 
 @dataclass(frozen=True, slots=True)
 class GeneratedScenario:
@@ -99,9 +98,10 @@ class GeneratedScenario:
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
     drawn = _generate_without_removal(seed)
-    if seed % CLUSTER_FIRST_SEED < REMOVALS_FIRST_SEED:
-        return drawn
-    scenario = with_removal(random_stream(seed, "removals"), drawn.scenario)
+    # The duration of a fleet already covers its `fleet_recovery_s`.
+    scenario = drawn.scenario if drawn.shape == "passes" else with_recovery_time(drawn.scenario)
+    if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:
+        scenario = with_removal(random_stream(seed, "removals"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 
@@ -203,15 +203,15 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     lasting = LastingFaults(mesh, scope, jobs, faults, node)
     lasting.draw(seed)
     timeline += lasting.timeline
-    recovery_s = _recovery_s(mesh, lasting)
+    watched_s = _watched_s(mesh, lasting)
     has_applications = mesh.shape != "lattice" and len(mesh.members) <= BUSY_MEMBERS_MAX
     applications = application_actions(seed, scope, timeline) if has_applications else []
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",
         method=_method(mesh, faults),
-        expectation=f"No invariant breaks. {recovery_s} s after the last fault all is well.",
-        duration=f"{FAULTS_END_S + recovery_s}s",
+        expectation="No invariant breaks, and the mesh recovers in time.",
+        duration=f"{FAULTS_END_S + watched_s}s",
         contact_light=contact_light,
         link=link,
         node=replace(node, commit=commit, asleep=lasting.asleep),
@@ -219,8 +219,8 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
         letters=letters,
         jobs=tuple(lasting.jobs),
         timeline=(*timeline, *applications),
-        liveness=Liveness(f"{FAULTS_END_S}s", f"{recovery_s}s"),
-        sample_every=f"{FAULTS_END_S + recovery_s}s",
+        liveness=Liveness(f"{FAULTS_END_S}s", f"{watched_s}s"),
+        sample_every=f"{FAULTS_END_S + watched_s}s",
         **mesh.fields,
     )
     return GeneratedScenario(seed, _loaded(seed, scenario, mesh, faults), mesh.shape, faults)
@@ -280,8 +280,8 @@ def _all_jobs(
     return jobs + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline)
 
 
-def _recovery_s(mesh: RandomTopology, lasting: LastingFaults) -> int:
-    """Return the time that a mesh has to recover, and to finish its work.
+def _watched_s(mesh: RandomTopology, lasting: LastingFaults) -> int:
+    """Return the time for which a mesh runs after its faults, even if it has no work left.
 
     It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes, and
     for a backlog that begins as the faults end. It is also doubled in a mesh with contact gaps,

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from sim.faults.registry import format_seconds
 from sim.fuzz.pass_errors import TOLERATED_S, draw_truth
+from sim.fuzz.recovery_time import fleet_recovery_s
 from sim.scenario.actions import Action, Cut, Destroy, Drain, Kill, MapCalls, Submit
 from sim.scenario.schema import Cable, ContactWindow, Liveness, NodeRules, Scenario
 
@@ -30,12 +31,6 @@ BUSY_ORBITS = 2
 
 ERROR_ORBITS = 4
 """Number of orbits during which passes differ from their prediction, if a fleet has a `[truth]`."""
-
-SPARE_ORBITS = 4
-"""Number of orbits that a job may spend waiting for passes, after the faults have ended.
-
-Its offer, its result, the report to the sink and the sink's receipt may each wait for one.
-"""
 
 
 class PassScenario:
@@ -64,7 +59,7 @@ class PassScenario:
         lengths_s = (60, 600, self._orbit_s // 2, self._orbit_s)
         job_count = rng.choice((1, 1, 2))
         sizes = [(rng.choice((1, 2, 4, 7)), rng.choice(lengths_s)) for _ in range(job_count)]
-        due_s = busy_s + sum(n * each_s for n, each_s in sizes) + SPARE_ORBITS * self._orbit_s
+        due_s = busy_s + fleet_recovery_s(sizes, self._orbit_s)
         end_s = due_s + self._orbit_s  # The last holder learns of the end at its next pass.
         self._passes = {sat: self._draw_passes(end_s + self._orbit_s) for sat in self._satellites}
         jobs = tuple(self._job(number, *size, due_s) for number, size in enumerate(sizes))

@@ -15,6 +15,7 @@ from msgspec import UNSET
 
 from meshd.orbits.sky.formats.tle import circle_lines
 from sim.fuzz.pass_errors import TOLERATED_S, draw_truth
+from sim.fuzz.recovery_time import fleet_recovery_s
 from sim.scenario.actions import Action, FillDisk, Kill, Outage, PublishSky, Submit, Wipe
 from sim.scenario.schema import LinkRules, Liveness, NodeRules, Scenario
 
@@ -27,8 +28,8 @@ TICK_S = 600
 BUSY_ORBITS = 4
 """Number of orbits within which all versions take effect and all faults end."""
 
-SPARE_ORBITS = 6
-"""Number of orbits that a job may wait for passes after that, one of which may be cancelled."""
+SPARE_ORBITS = 2
+"""Number of extra orbits that a job may wait after that, since a version may cancel a pass."""
 
 MOVED_S = 40
 """Maximum time by which new elements move a satellite along its first orbit, either way."""
@@ -65,7 +66,7 @@ class SkyUpdateScenario:
         catalog = self._catalog(moved_s=0)
         busy_s = BUSY_ORBITS * ORBIT_S
         sizes = [(rng.choice((1, 2, 4)), rng.choice((60, 600, 3_000))) for _ in range(2)]
-        due_s = busy_s + sum(n * each_s for n, each_s in sizes) + SPARE_ORBITS * ORBIT_S
+        due_s = busy_s + fleet_recovery_s(sizes, ORBIT_S, SPARE_ORBITS)
         end_s = due_s + 2 * ORBIT_S
         jobs = tuple(self._job(number, *size, due_s) for number, size in enumerate(sizes))
         operators = rng.choice((0, 0, 1))

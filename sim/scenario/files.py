@@ -33,7 +33,7 @@ from meshd.network.files.names import name_fault
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import MeshError
-from protocols.types import HOUR
+from protocols.types import HOUR, SECOND
 from sim.scenario.actions import (
     DURATION_FIELDS,
     Action,
@@ -58,6 +58,7 @@ from sim.scenario.schema import (
     Truth,
 )
 from sim.scenario.script_actions import CALLER
+from sim.scenario.topology import OVERTIME_MAX_NS
 from sim.scenario.workload import check_job
 
 EXPERIMENTS = Path(__file__).parents[1] / "experiments"
@@ -346,6 +347,13 @@ def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
     recovers_at = parse_duration(liveness.at)
     if recovers_at + parse_duration(liveness.within) > scenario.duration_ns:
         raise ScenarioError(f"at + within is after the end, {scenario.duration}", "liveness")
+    if liveness.overtime:
+        if recovers_at + parse_duration(liveness.within) < scenario.duration_ns:
+            message = "overtime begins at the end of the run: set duration to at + within"
+            raise ScenarioError(message, "liveness.overtime")
+        if parse_duration(liveness.overtime) > OVERTIME_MAX_NS:
+            message = f"the maximum is {OVERTIME_MAX_NS // SECOND}s: raise within and duration"
+            raise ScenarioError(message, "liveness.overtime")
     for index, action in enumerate(scenario.timeline):
         if isinstance(action, FaultAction) and parse_duration(action.at) >= recovers_at:
             tag = action.__struct_config__.tag
@@ -464,6 +472,8 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield f"contacts[{index}].to", window.finish
     if scenario.liveness is not None:
         yield "liveness.within", scenario.liveness.within
+        if isinstance(scenario.liveness.overtime, str):
+            yield "liveness.overtime", scenario.liveness.overtime
 
 
 def _instants(scenario: Scenario) -> Iterator[tuple[str, str]]:

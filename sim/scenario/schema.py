@@ -284,6 +284,8 @@ class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     at: str
     within: str = "60s"
+    overtime: str | UnsetType = UNSET
+    """Maximum time for which the run continues after its end, while jobs or services have work."""
 
 
 class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -45,6 +45,9 @@ from sim.scenario.truth import clock_errors, true_plan, with_ground_contacts_of
 PLAN_MARGIN_NS = 10 * MINUTE
 """Time by which the contact plan outlasts the run, so that late routes see future contacts."""
 
+OVERTIME_MAX_NS = PLAN_MARGIN_NS - MINUTE
+"""Maximum of `liveness.overtime`, with which a run and its last check stay within the plan."""
+
 PASSES_MARGIN_NS = 4 * HOUR
 """The same margin for a fleet without lasers, whose next contact may be hours away."""
 

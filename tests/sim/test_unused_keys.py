@@ -32,7 +32,7 @@ ALWAYS_USED = {
     "cables": "between light rate_bps back_rate_bps",
     "packets": "count rate_hz pairs size_bytes at lifetime ping drawn_pairs arrivals",
     "letters": "count pairs rate_hz size_bytes stream at lifetime arrivals",
-    "liveness": "at within",
+    "liveness": "at within overtime",
     "send": "size_bytes lifetime durable",
     "ping": "size_bytes lifetime",
     "post": "size_bytes stream lifetime",

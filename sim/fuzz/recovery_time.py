@@ -1,0 +1,125 @@
+"""The time that a generated scenario has to recover, derived from its work, speeds and gaps.
+
+A generator chooses how long its mesh is watched after the faults, in `liveness.within`. If the
+derived time is longer, the difference becomes `liveness.overtime`, which is simulated only while
+work is left.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import pairwise
+from math import ceil
+from pathlib import Path
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.orbits.sky.timescale import parse_duration
+from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
+from protocols.types import SECOND
+from sim.scenario.actions import Destroy, Revoke, Serve, Submit, Wipe
+from sim.scenario.craft import craft_of
+from sim.scenario.node_selection import as_names
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import OVERTIME_MAX_NS
+
+RECOVERY_S = 120
+"""Time in seconds that a mesh without work, losses or gaps has to recover from its faults."""
+
+EXCHANGES = 4
+"""Number of gaps that a shard may wait for: its offer, its result, its report and the receipt."""
+
+RUNS_MAX = 3
+"""Number of runs of a verified shard: three votes, or two runs and the one that breaks a tie."""
+
+
+def with_recovery_time(scenario: Scenario) -> Scenario:
+    """Return a scenario whose work may go on until `recovery_s` after the end of its faults."""
+    assert scenario.liveness is not None
+    watched_s = parse_duration(scenario.liveness.within) // SECOND
+    overtime_s = min(recovery_s(scenario) - watched_s, OVERTIME_MAX_NS // SECOND)
+    overtime = f"{overtime_s}s" if overtime_s > 0 else UNSET
+    return replace(scenario, liveness=replace(scenario.liveness, overtime=overtime))
+
+
+def recovery_s(scenario: Scenario) -> int:
+    """Return the seconds after the last fault within which a generated mesh must finish its work.
+
+    Faults may have undone all progress, so the whole work counts. It follows the time in which the
+    protocols settle, and that for which they wait for a node that has lost its disk.
+    """
+    has_loss = any(isinstance(action, Destroy | Revoke | Wipe) for action in scenario.timeline)
+    loss_s = LOST_NS / SECOND if has_loss else 0
+    depth = max(map(_depth, scenario.jobs), default=1)
+    gaps_s = EXCHANGES * depth * _longest_gap_s(scenario)
+    return ceil(RECOVERY_S + loss_s + _work_s(scenario) + gaps_s)
+
+
+def fleet_recovery_s(sizes: Iterable[tuple[int, int]], orbit_s: int, spare_orbits: int = 0) -> int:
+    """Return the seconds that a fleet with one pass in each orbit has to finish its jobs.
+
+    One node may have to run all shards. A fleet needs this time before it has a scenario, because
+    its passes and the deadlines of its jobs depend on it.
+
+    Args:
+        sizes: The number of shards of each job, and the seconds that each of them takes.
+        spare_orbits: The number of further orbits to allow for passes that do not take place.
+    """
+    return sum(shards * each_s for shards, each_s in sizes) + (EXCHANGES + spare_orbits) * orbit_s
+
+
+def _work_s(scenario: Scenario) -> float:
+    """Return Graham's bound on list scheduling: the work by the capacity, plus the critical path.
+
+    The critical path runs on the slowest node. A node counts as one slot, since a single shard may
+    reserve all of its cores or memory.
+    """
+    total_s = 0.0
+    path_s = 0.0
+    for job in scenario.jobs:
+        runs = 1 if job.verify == "none" else RUNS_MAX
+        total_s += (max(job.shards, 1) * job.stages + job.gather) * runs * job.estimate_s
+        path_s = max(path_s, _depth(job) * runs * job.estimate_s)
+    for service in (action for action in scenario.timeline if isinstance(action, Serve)):
+        turn_s = service.estimate_s + parse_duration(service.every) / SECOND
+        total_s += service.turns * service.estimate_s
+        path_s = max(path_s, service.turns * turn_s)
+    speeds = _speeds(scenario)
+    return (total_s / sum(speeds) + path_s / min(speeds)) / _sustained_share(scenario)
+
+
+def _depth(job: Submit) -> int:
+    return job.stages + job.gather
+
+
+def _speeds(scenario: Scenario) -> list[float]:
+    """Return the speeds of the workers that remain. A pattern of names counts as one."""
+    names = scenario.members or as_names(scenario.subset.satellites)
+    speeds = dict.fromkeys(names, scenario.node.speed)
+    for table in scenario.hardware or ():
+        if table.speed:
+            speeds |= dict.fromkeys(as_names(table.nodes), table.speed)
+    losses = (action for action in scenario.timeline if isinstance(action, Destroy | Revoke))
+    gone = {name for action in losses for name in as_names(action.nodes)}
+    return [speed for name, speed in speeds.items() if name not in gone] or [scenario.node.speed]
+
+
+def _sustained_share(scenario: Scenario) -> float:
+    """Return the share of its speed that a node keeps if it is throttled, and idle in the dark."""
+    craft = craft_of(scenario, Path())
+    if craft is None:
+        return 1.0
+    dark = craft.lamp_night_ns / craft.lamp_period_ns if craft.lamp_period_ns else 0.0
+    return craft.speed_min * (1 - dark)
+
+
+def _longest_gap_s(scenario: Scenario) -> float:
+    """Return the longest time between two consecutive contacts of a pair of nodes."""
+    windows = defaultdict(list)
+    for window in scenario.contacts:
+        span = parse_duration(window.begin), parse_duration(window.finish)
+        windows[frozenset(window.between)].append(span)
+    pairs = (pair for spans in windows.values() for pair in pairwise(sorted(spans)))
+    return max([0, *(begin - finish for (_, finish), (begin, _) in pairs)]) / SECOND

@@ -1,0 +1,103 @@
+"""Tests of the time that the swarm derives for recovery, and of the overtime that spends it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from protocols.errors import MeshError
+from sim.fuzz.recovery_time import RECOVERY_S, recovery_s, with_recovery_time
+from sim.fuzz.seed_run import run_scenario, run_seed
+from sim.invariants import overtime
+from sim.invariants.invariant import require
+from sim.invariants.overtime import IN_OVERTIME
+from sim.scenario.actions import Destroy, Submit
+from sim.scenario.files import parse_scenario, to_toml
+from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
+from tests.stored_scenarios import REGRESSIONS, StoredScenario
+
+JOB = Submit(source="a", sink="a", shards=8, estimate_s=40.0, deadline_s=3_600.0, at="5s")
+
+BUSY = Scenario(
+    name="busy",
+    question="Does work that outlasts the run end in time?",
+    method="Two nodes have 160 s of work each.",
+    expectation="The job is completed in overtime.",
+    duration="130s",
+    members=("a", "b"),
+    cables=(Cable(("a", "b")),),
+    jobs=(JOB,),
+    liveness=Liveness("10s", "120s"),
+    sample_every="130s",
+)
+
+
+def test_the_time_follows_from_work_speeds_losses_and_gaps():
+    def added_s(**changes) -> int:
+        return recovery_s(replace(BUSY, **changes)) - RECOVERY_S
+
+    passes = (ContactWindow(("a", "b"), "0s", "20s"), ContactWindow(("b", "a"), "35s", "1h"))
+    assert added_s(jobs=()) == 0
+    assert added_s() == 320 / 2 + 40
+    assert added_s(jobs=(replace(JOB, verify="vote:3"),)) == 3 * added_s()
+    assert added_s(hardware=(Hardware("b", speed=0.25),)) == 320 / 1.25 + 160
+    assert added_s(node=NodeRules(craft="cubesat")) == added_s() / 0.4
+    assert added_s(timeline=(Destroy(nodes=("b",)),)) == 120 + 320 + 40
+    assert added_s(cables=(), contacts=passes) == added_s() + 4 * 15
+
+
+@pytest.mark.long
+def test_a_run_continues_only_until_its_work_is_done():
+    assert "job job-1 is running" in run_scenario(BUSY, 0).details
+    result = run_scenario(with_recovery_time(BUSY), 0)
+    assert result.details == ""
+    assert 2 <= result.reached[IN_OVERTIME] <= 4
+
+
+@pytest.mark.long
+def test_a_run_without_work_left_is_the_same_with_overtime():
+    light = replace(BUSY, jobs=(replace(JOB, shards=1),))
+    assert with_recovery_time(light) != light
+    assert run_scenario(with_recovery_time(light), 0) == run_scenario(light, 0)
+
+
+@pytest.mark.long
+def test_a_slow_recovery_fails_although_it_would_end():
+    """The mesh takes 400 s for the work for which 320 s were derived."""
+    slow = replace(with_recovery_time(BUSY), node=NodeRules(speed=0.4))
+    assert "job job-1 is running" in run_scenario(slow, 0).details
+    assert run_scenario(with_recovery_time(slow), 0).details == ""
+
+
+def test_overtime_does_not_wait_for_another_violation_to_disappear(monkeypatch):
+    name = "no accepted job is lost"
+    monkeypatch.setattr(overtime, "check_liveness", lambda *_: require(False, name))
+    result = run_scenario(with_recovery_time(BUSY), 0)
+    assert result.violated == name
+    assert IN_OVERTIME not in result.reached
+
+
+@pytest.mark.parametrize(
+    ("within", "extra", "advice"),
+    [("60s", "10s", "set duration"), ("120s", "541s", "maximum is 540s"), ("120s", "x", "")],
+)
+def test_overtime_that_cannot_be_used_is_refused(within, extra, advice):
+    text = to_toml(replace(BUSY, liveness=Liveness("10s", within, extra)))
+    with pytest.raises(MeshError, match=f"{advice}.*liveness.overtime"):
+        parse_scenario(text, Path("busy.toml"))
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("name", ["slow-nodes", "lost-node", "gaps"])
+def test_a_scenario_that_outlasts_a_fixed_time_recovers_in_the_derived_time(name):
+    stored = StoredScenario.from_file(REGRESSIONS / f"recovery-with-{name}.toml")
+    assert run_scenario(with_recovery_time(stored.scenario), stored.seed).details == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_the_swarm_gives_its_seeds_the_derived_time():
+    assert run_seed(88_120).details == ""
