@@ -55,6 +55,20 @@ def test_a_late_pass_does_not_make_another_node_the_nearest() -> None:
     assert outcome.counters["note.model-moved"] == 1
 
 
+def test_a_drained_node_hands_no_packet_to_a_neighbour_whose_pass_has_ended() -> None:
+    """The drain ends at 11 s, while the link of the first pass has not been closed yet.
+
+    The run raises a violation if a packet is sent on that link.
+    """
+    outcome_of(
+        {"gs": [(0, 10), (12, 170)], "gr": [(0, 170)], "rt": [(0, 170)]},
+        {"gs": [(0, 10), (32, 170)]},
+        {"do": "drain", "nodes": ["g", "r"], "at": "1s"},
+        {"do": "serve-model", "from": "g", "at": "3s"},
+        duration="15s",
+    )
+
+
 def test_a_model_in_use_moves_before_its_requests_time_out() -> None:
     requests = {"do": "infer", "from": "g", "at": "8s", "count": 2, "rate_hz": 0.3}
     outcome = with_late_pass(120, "g", requests, seconds=60)

@@ -533,9 +533,10 @@ class Forwarder:
         self._draining = True
         effects = self._offer_all(self._batcher.flush_due(now, all_of_them=True), now)
         ready = [neighbour.node for neighbour in self._neighbours.view() if neighbour.ready]
+        in_contact = [node for node in ready if self._is_in_contact(node, now)]
         for key in self._custody.waiting():
             custody = self._custody.packets[key]
-            node = self._router.best_relay(ready, custody.packet.destination, now)
+            node = self._router.best_relay(in_contact, custody.packet.destination, now)
             if node is None:
                 continue
             lane = self._custody.lane(node, custody.packet.priority)
@@ -546,6 +547,11 @@ class Forwarder:
                 )
                 effects += self._neighbours.send(node, custody.packet)
         return effects
+
+    def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
+        """Return whether routes use the link to a neighbour now. A link may outlast its contact."""
+        hop = self._router.next_hop(node, now)
+        return hop is not None and hop.node == node and hop.depart <= now
 
     # --- one packet -------------------------------------------------------------------------------
 
