@@ -11,7 +11,7 @@ from meshd.network.retries import RetryQueue
 from sim.fuzz import generator
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.scenario.actions import Remove
-from tests.stored_scenarios import StoredScenario
+from tests.stored_scenarios import StoredScenario, violation_in
 
 RETURNING_SINK = Path(__file__).parents[1] / "mutants/scenarios/removal-ignored.toml"
 
@@ -24,6 +24,11 @@ def test_the_invariant_finds_a_removal_that_waits_for_its_backoff(monkeypatch):
     assert (result.details, result.reached["a job was removed"]) == ("", 1)
     monkeypatch.setattr(RetryQueue, "on_event", lambda *_: None)
     assert stored.run().violated == "a removed job is deleted everywhere"
+
+
+def test_a_restarted_home_repeats_a_removal_for_a_guardian_whose_disk_is_rolled_back():
+    """Guard against the guardian showing the job as running, with its blobs, until the deadline."""
+    assert violation_in("removal-after-a-restart-and-a-rollback") == ""
 
 
 @pytest.mark.parametrize("first", [0, 500_000, 1_000_000, 2_000_000])

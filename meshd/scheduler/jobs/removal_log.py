@@ -1,9 +1,10 @@
-"""The stored record of who has removed the latest jobs."""
+"""The stored record of who has removed the latest jobs, with their attempts' tombstones."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import msgspec
 
@@ -11,7 +12,7 @@ from meshd.core import Effect, Note, Persist
 from meshd.scheduler.jobs.identity import identities_among
 from protocols.bounds import Count
 from protocols.job import Requester
-from protocols.types import JobId
+from protocols.types import Instant, JobId, NodeId
 
 REMOVER_ROW = "remover/"
 """Key prefix of the row that says who has removed a job. The job's identity follows."""
@@ -19,8 +20,27 @@ REMOVER_ROW = "remover/"
 REMOVERS_MAX = 1_024
 """Number of removed jobs for which a node remembers who has removed them."""
 
-remover_rows = msgspec.msgpack.Decoder(tuple[Count, Requester])
-"""The decoder of a stored row: the sequence number of a removal, and who asked for it."""
+
+class RemovedAttempt(NamedTuple):
+    """The tombstone that a node keeps of a removed attempt."""
+
+    home: NodeId | None
+    deadline: Instant | None
+    """The attempt's deadline, or None if this node had only its results."""
+    at: Instant
+    """The steady time of the removal."""
+
+
+class RemoverRow(msgspec.Struct, frozen=True, array_like=True):
+    """A stored removal: its sequence number, who asked for it, and the attempts that it deleted."""
+
+    number: Count
+    by: Requester
+    attempts: dict[JobId, RemovedAttempt] = {}
+
+
+remover_rows = msgspec.msgpack.Decoder(RemoverRow)
+"""The decoder of a stored removal."""
 
 
 class RemovalLog:
@@ -36,18 +56,22 @@ class RemovalLog:
         names = {job, *identities_among(job, self.by_job)}
         return next((by for name, by in reversed(self.by_job.items()) if name in names), None)
 
-    def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
+    def restore(self, rows: Iterable[tuple[str, bytes]]) -> list[tuple[JobId, RemovedAttempt]]:
+        """Load the stored removals, and return the tombstones of their attempts, oldest first."""
+        attempts: list[tuple[JobId, RemovedAttempt]] = []
         own = {key: remover_rows.decode(v) for key, v in rows if key.startswith(REMOVER_ROW)}
-        for key, (number, by) in sorted(own.items(), key=lambda item: item[1][0]):
-            self._number = number
-            self.by_job[JobId(key.removeprefix(REMOVER_ROW))] = by
+        for key, row in sorted(own.items(), key=lambda item: item[1].number):
+            self._number = row.number
+            self.by_job[JobId(key.removeprefix(REMOVER_ROW))] = row.by
+            attempts += row.attempts.items()
+        return attempts
 
-    def add(self, job: JobId, by: Requester) -> list[Effect]:
+    def add(self, job: JobId, by: Requester, attempts: dict[JobId, RemovedAttempt]) -> list[Effect]:
         """Record a removal, and return the effects that store and log it."""
         self._number += 1
         self.by_job[job] = by
         self.by_job.move_to_end(job)
-        row = msgspec.msgpack.encode((self._number, by))
+        row = msgspec.msgpack.encode(RemoverRow(self._number, by, attempts))
         effects: list[Effect] = [Persist(REMOVER_ROW + job, row)]
         if len(self.by_job) > REMOVERS_MAX:
             effects.append(Persist(REMOVER_ROW + self.by_job.popitem(last=False)[0], None))

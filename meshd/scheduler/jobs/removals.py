@@ -29,7 +29,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.census import output_folder
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.removal_log import RemovalLog
+from meshd.scheduler.jobs.removal_log import RemovalLog, RemovedAttempt
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
 from meshd.scheduler.placement.messenger import JOB_PORT
@@ -66,16 +66,6 @@ PUBLISHER_ROWS_MAX = 50_000
 
 LATE_NS = 10 * MINUTE
 """Time for which a sink ignores a removed job's results. Later ones are a new job's with its id."""
-
-
-class _Removed(NamedTuple):
-    """The record that a node keeps of a removed attempt."""
-
-    home: NodeId | None
-    deadline: Instant | None
-    """The attempt's deadline, or None if this node had only its results."""
-    at: Instant
-    """The steady time of the removal."""
 
 
 class OutputsIn(NamedTuple):
@@ -128,7 +118,7 @@ class JobRemovals:
         self._pending: dict[NodeId, dict[Removable, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self.retries: RetryQueue[NodeId, JobMessage] = RetryQueue(self._courier, REMOVAL_BACKOFF)
-        self._recent: OrderedDict[JobId, _Removed] = OrderedDict()
+        self._recent: OrderedDict[JobId, RemovedAttempt] = OrderedDict()
         self.publishers: dict[JobId, JobView] = {}
         """The final records of removed jobs with `publish`, for the nodes that are in doubt."""
         replicator.answer_if_removed = self._answer_guardian
@@ -203,7 +193,7 @@ class JobRemovals:
         return self.retries.next_deadline()
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
-        self.log.restore(rows)
+        self._recent.update(self.log.restore(rows)[-RECENT_MAX:])
         own = (row for row in rows if row[0].startswith((REMOVAL_ROW, OUTPUT_REMOVAL_ROW)))
         for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
             job, _, node = key.partition("/")[2].rpartition("/")
@@ -237,7 +227,7 @@ class JobRemovals:
             effects = self._sink.forget_attempts(job, self._homes(job, views))
             for folder, holders in self.unrecorded_outputs(job).items() if outputs else ():
                 effects += self._remove_outputs(folder, holders, self._me, now)
-        logged = self.log.add(job, Requester(self._me, user)) if effects else []
+        logged = self._record(job, Requester(self._me, user)) if effects else []
         return persist_first([*effects, *logged])
 
     def unrecorded_outputs(self, job: JobId) -> dict[str, set[NodeId]]:
@@ -268,12 +258,17 @@ class JobRemovals:
         requesters = dict(zip(request.jobs, request.by or (), strict=False))
         for job in request.jobs:
             if deleted := self._remove_for(source, job, now):
-                effects += [*deleted, *self.log.add(job, requesters.get(job, Requester(source)))]
+                effects += [*deleted, *self._record(job, requesters.get(job, Requester(source)))]
         folders = request.outputs if self.outputs and self.outputs.may_remove(source) else None
         for folder in folders or ():
             effects += self._remove_outputs(folder, set(), source, now)
         answer = self._courier.send(source, JobsRemoved(request.jobs, folders), now)
         return persist_first([*effects, answer])
+
+    def _record(self, job: JobId, by: Requester) -> list[Effect]:
+        """Log a removal with its tombstones, so that they survive a restart."""
+        attempts = {name: self._recent[name] for name in attempt_ids(job) if name in self._recent}
+        return self.log.add(job, by, attempts)
 
     def _remove_for(self, source: NodeId, job: JobId, now: Instant) -> list[Effect]:
         """Delete as much of a job as another node may ask for."""
@@ -414,7 +409,7 @@ class JobRemovals:
     def _remember(
         self, attempt: JobId, home: NodeId | None, deadline: Instant | None, now: Instant
     ) -> None:
-        self._recent[attempt] = _Removed(home, deadline, self._router.steady.read(now))
+        self._recent[attempt] = RemovedAttempt(home, deadline, self._router.steady.read(now))
         if len(self._recent) > RECENT_MAX:
             self._recent.popitem(last=False)
 
