@@ -183,6 +183,8 @@ class Router(ABC):
         """Stretches this node's waits for software."""
         self.required_features: frozenset[str] = frozenset()
         """The features that a node needs before this one exchanges payloads with it."""
+        self._vacated_sites: set[int] = set()
+        """The sites of the nodes that have been revoked or forgotten since this node started."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
@@ -243,9 +245,7 @@ class Router(ABC):
             case LinkReady() | LinkLost():
                 return self._link_changed(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
-                self.directory.remove(node)
-                self._link_states.reported.pop(node, None)
-                self._pass_reports.update(node, PassReport(()), now)
+                self._remove_member(node, now)
             case TimerFired():
                 return self._forget_ended(now)
             case _:
@@ -255,6 +255,13 @@ class Router(ABC):
         self._corrections = self._pass_reports.corrections(self.directory)
         changed = self._routes_changed()
         return self._review_departures(now) + changed
+
+    def _remove_member(self, node: NodeId, now: Instant) -> None:
+        if (site := self.directory.site(node)) is not None:
+            self._vacated_sites.add(site)
+        self.directory.remove(node)
+        self._link_states.reported.pop(node, None)
+        self._pass_reports.update(node, PassReport(()), now)
 
     def _review_departures(self, now: Instant) -> list[Effect]:
         """Find the nodes at retired sites and their last contacts, and signal any change."""
@@ -420,6 +427,24 @@ class Router(ABC):
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
         return any(peer == node for _, peer in self._down_links())
+
+    def is_stranded(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node has lost its neighbours, and the plan brings it no other ones.
+
+        Nobody is left to report such a node as missing. One that is between passes has lost nobody.
+        """
+        directory = self.directory
+        site = directory.site(node)
+        if self.plan is None or site is None or not (self._vacated_sites or directory.verdicts):
+            return False
+        has_lost_one = False
+        for contact in self.plan.contacts_of(site).ending_after(now):
+            peer = directory.node_at(contact.peer)
+            if peer is not None and not directory.is_gone(peer):
+                return False
+            was_member = peer is not None or contact.peer in self._vacated_sites
+            has_lost_one |= was_member and contact.begin <= now
+        return has_lost_one and self.predict(self._me, node, now) is None
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""

@@ -136,12 +136,12 @@ class SinkFailover:
         return effects
 
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
-        """Return whether the sink is revoked, or is unreachable although no gap explains that.
+        """Return whether the sink is revoked, stranded, or unreachable for more than a gap.
 
         Suspicion alone is not enough, since a suspect may be alive. That holds too if it has missed
         the last pass that the plan covers.
         """
-        if self._is_revoked(sink):
+        if self._is_revoked(sink) or (sink != self._me and self._router.is_stranded(sink, now)):
             return True
         directory = self._router.directory
         is_missed = sink in directory.suspects or directory.site(sink) is None
