@@ -57,10 +57,12 @@ def assert_listed_is_published(world: World, job: JobId, copies: int = 1) -> Non
     world.check_liveness()
 
 
-def cut_off_coordinator(at_ms: int, *, pause: bool, copies: int = 1, lasts_s: int = 25) -> None:
+def cut_off_coordinator(
+    at_ms: int, *, pause: bool, copies: int = 1, lasts_s: int = 25, varying: bool = True
+) -> None:
     """Cut off a job's coordinator and sink. With `pause`, its successor is down afterwards."""
     world = triangle(*(("ad", "bd", "ce") if copies > 1 else ()))
-    keys = {"guardians": 3, "publish": "out", "publish_copies": copies, "varying": True}
+    keys = {"guardians": 3, "publish": "out", "publish_copies": copies, "varying": varying}
     job = submit_job(
         world, Submit(source="a", sink="a", shards=3, estimate_s=5, deadline_s=7200, **keys)
     )
@@ -81,6 +83,10 @@ def cut_off_coordinator(at_ms: int, *, pause: bool, copies: int = 1, lasts_s: in
 @pytest.mark.parametrize("pause", [False, True])
 def test_the_listing_is_published_after_both_sides_of_a_partition_have_run_a_shard(pause):
     cut_off_coordinator(2_000, pause=pause)
+
+
+def test_an_output_appears_once_if_both_sides_of_a_partition_have_made_the_same():
+    cut_off_coordinator(2_000, pause=True, copies=2, varying=False)
 
 
 @pytest.mark.extended
