@@ -31,6 +31,12 @@ def test_a_restarted_home_repeats_a_removal_for_a_guardian_whose_disk_is_rolled_
     assert violation_in("removal-after-a-restart-and-a-rollback") == ""
 
 
+@pytest.mark.extended
+def test_a_sink_that_was_only_invited_as_a_guardian_has_no_record_to_remove():
+    """Guard against a false alarm: it keeps a Raft term, but nothing of the job."""
+    assert violation_in("removal-at-an-invited-guardian") == ""
+
+
 @pytest.mark.parametrize("first", [0, 500_000, 1_000_000, 2_000_000])
 def test_each_range_of_seeds_draws_removals_and_keeps_its_other_draws(first, monkeypatch):
     seeds = range(first + REMOVALS_FIRST_SEED, first + REMOVALS_FIRST_SEED + 4)
