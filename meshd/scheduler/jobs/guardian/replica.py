@@ -58,6 +58,8 @@ class ReplicatedJob:
     is_seeded: bool = False
     """Whether the first members skipped the learner stage, and so may lack the job's blobs."""
     membership: MembershipChange = field(default_factory=MembershipChange)
+    full_size: int = 0
+    """Number of guardians that a new job asks for. Its group may first form with fewer."""
     needs: GuardianNeeds = field(default_factory=GuardianNeeds)
 
     strangers: tuple[NodeId, ...] = ()

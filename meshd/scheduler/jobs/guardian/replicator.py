@@ -325,11 +325,11 @@ class JobReplicator:
                 recently for another job. Otherwise they begin as learners, because two unresponsive
                 members would block the job.
         """
-        wanted = job.row.spec.guardians or REPLICAS
+        full_size = job.row.spec.guardians or REPLICAS
         needs = GuardianNeeds.from_row(job.row)
-        others = self._candidates(needs, (), job.deadline, now) if wanted > 1 else []
+        others = self._candidates(needs, (), job.deadline, now) if full_size > 1 else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
-        wanted = min(wanted, len(others) + 1 - len(others) % 2)
+        wanted = min(full_size, len(others) + 1 - len(others) % 2)
         if wanted == 1 or len(self.live) >= REPLICATED_JOBS_MAX:
             if job.row.spec.guardians != 1:
                 self._alone[job.name] = job
@@ -342,6 +342,7 @@ class JobReplicator:
             return effects
         replica = self._add(job.name)
         replica.membership.wanted = wanted
+        replica.full_size = full_size
         replica.leads = True
         replica.needs = needs
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
@@ -727,6 +728,10 @@ class JobReplicator:
         def find(taken: Collection[NodeId]) -> list[NodeId]:
             return self._candidates(replica.needs, taken, replica.raft.hard_state.ends_at, now)
 
+        # Acceptance waits only for the nodes that were available. The others are recruited later.
+        is_reduced = replica.membership.wanted < replica.full_size
+        if is_reduced and replica.accept_by is None and not replica.is_short:
+            replica.membership.wanted = replica.full_size
         before = replica.raft.others
         is_due = now >= replica.membership.look_at
         output = replica.membership.update(replica.raft, find, now)
