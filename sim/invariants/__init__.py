@@ -35,6 +35,7 @@ from sim.invariants.outputs import PublishedOutputs
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
+from sim.invariants.recruitment import GuardianRecruitment
 from sim.invariants.removals import RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
@@ -46,6 +47,7 @@ from sim.invariants.slots import MakingWay, SlotUse
 from sim.invariants.standing import StandingResults
 from sim.invariants.standing_outcomes import StandingOutcomes
 from sim.invariants.storage import DamageContainment, StoreLimits
+from sim.invariants.survival import OrphanedResults
 
 INVARIANTS: tuple[type[Invariant], ...] = (
     ForwardingRules,
@@ -83,6 +85,8 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RemovedJobs,
     OperatorSeparation,
     JobDurability,
+    GuardianRecruitment,
+    OrphanedResults,
     FailureIsolation,
     SlotUse,
     MakingWay,

@@ -12,11 +12,12 @@ from meshd.routing.peer_lookups import LOOKUP_PORT
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet
-from protocols.types import SECOND, Cid, JobId, NodeId
+from protocols.types import SECOND, Cid, JobId
 from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require
+from sim.invariants.stuck_jobs import StuckJobs
 from sim.invariants.waivers import Waiver, waive
 
 EXPIRY_SLACK_NS = 2 * SECOND
@@ -42,6 +43,7 @@ class Leftovers:
         self._simulator = simulator
         self._reached = reached
         self._without_majority = without_majority
+        self._stuck = StuckJobs(simulator, without_majority)
         gone = simulator.destroyed | simulator.revoked | simulator.absent
         self._gone = {simulator.hosts[name].id for name in gone}
 
@@ -73,18 +75,10 @@ class Leftovers:
         return is_periodic or packet.destination in self._gone
 
     def _is_for_stuck_job(self, packet: Packet) -> bool:
-        """Return whether one of a packet's ends still works on a job that has lost its majority."""
+        """Return whether a packet is sent for a job that has lost its majority."""
         is_alive = self._simulator.now <= packet.expires_at + EXPIRY_SLACK_NS
-        is_stuck = self._has_stuck_job(packet.source) or self._has_stuck_job(packet.destination)
-        return waive(self._reached, Waiver.LOST_MAJORITY, is_alive and is_stuck)
-
-    def _has_stuck_job(self, node: NodeId) -> bool:
-        host = self._simulator.host_of(node)
-        if host is None or host.node is None:
-            return False
-        scheduler = host.node.scheduler
-        jobs = {*scheduler.replicator.live, *(job for job, _, _ in scheduler.runner.held)}
-        return not self._without_majority.isdisjoint(jobs)
+        is_excused = is_alive and self._stuck.owns_packet(packet)
+        return waive(self._reached, Waiver.LOST_MAJORITY, is_excused)
 
     def _check_letters(self, host: Host, node: Node) -> None:
         letters = [
@@ -103,9 +97,10 @@ class Leftovers:
         self._require_none(early, "no out-of-order letter waits forever", host)
 
     def _check_work(self, host: Host, node: Node) -> None:
-        fetches = node.blobs.view()
-        if fetches and not waive(self._reached, Waiver.LOST_MAJORITY, self._has_stuck_job(host.id)):
-            self._require_none(fetches, "no fetch runs forever", host)
+        for fetch in node.blobs.view():
+            is_stuck = self._stuck.count_holds(node, fetch.cid) > 0
+            is_fine = waive(self._reached, Waiver.LOST_MAJORITY, is_stuck)
+            require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
         going = [service.name for service in node.services.view() if not service.row.stopped]
         if going and not waive(self._reached, Waiver.LOST_SERVICE, "results" in host.waived):
@@ -122,9 +117,8 @@ class Leftovers:
             count = held.get(cid, 0)
             is_counted = count == wanted[cid] or cid in host.model_blobs
             # The nodes of a job that cannot end keep its blobs until it expires.
-            is_fine = is_counted or waive(
-                self._reached, Waiver.LOST_MAJORITY, self._has_stuck_job(host.id)
-            )
+            is_stuck = count == wanted[cid] + self._stuck.count_holds(node, cid)
+            is_fine = is_counted or waive(self._reached, Waiver.LOST_MAJORITY, is_stuck)
             require(is_fine, "a blob's pin count matches its references", host.name, cid, count)
 
     def _is_stuck(self, job: JobId) -> bool:

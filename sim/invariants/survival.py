@@ -6,12 +6,15 @@ A job must complete if either of these holds, and no waiver applies to it then:
   or revoked, or its disk has lost a state of the job and has not caught up since.
 - It was acknowledged as durable, and fewer than half as many nodes as it should have guardians have
   lost it since.
+
+Otherwise the job's record may be lost or stuck, but its results at the sink are still checked.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 
+from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
@@ -25,12 +28,15 @@ from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
 from sim.engine.simulator import Simulator
 from sim.invariants.following import has_failed_with_predecessor, has_lost_outputs
-from sim.invariants.invariant import require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
 
 REVOKED = "revoked"
 """The code with which a job is cancelled if the certificate of its origin is revoked."""
+
+MILESTONES = ("accepted", "started", "redirected", "completed")
+"""The kinds of job report that change which results a user expects, or where."""
 
 
 class JobSurvival:
@@ -133,6 +139,29 @@ class JobSurvival:
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
 
+    def check_orphaned(self, log: JobLog, reported: JobView) -> None:
+        """Check the results of a job without a majority, given its last reported state.
+
+        A job that was reported as completed must have all its results. Of any other job, those
+        that have reached the sink must be correct and whole.
+        """
+        if reported.row.status is JobStatus.COMPLETED:
+            view = job_view(self._remaining, log.job, log.node)
+            if view is None or view.row.status is not JobStatus.COMPLETED:
+                self._check_results(reported, log)
+            return
+        sink = self._simulator.host_of(reported.sink)
+        # A crash may have hidden the report that a following job has got its inputs.
+        lacks_inputs = reported.row.following is not None and not reported.row.following.files
+        if sink is None or sink.node is None or lacks_inputs:
+            return
+        first = reported.row.retry_of or reported.job
+        outputs = expected_outputs(reported.row.spec, first, self._recorder.equivalents)
+        unchecked = self._falsifiable(reported)
+        stored = sink.node.scheduler.sink.results_of(first)
+        for shard in filter(stored.__contains__, reported.result_shards):
+            self._check_stored(reported, shard, outputs[shard], shard in unchecked)
+
     def _has_lost_maker(self, view: JobView) -> bool:
         """Return whether a job has all its listings, but has lost every holder of some output."""
         rows = {shard: view.rows[shard] for shard in view.result_shards}
@@ -155,13 +184,17 @@ class JobSurvival:
         is_lost = log.removal.had_lost_blob if log.removal else any(lost)
         return view.row.code in (DAMAGED, "blob-missing") and is_lost
 
-    def _check_results(self, view: JobView, log: JobLog) -> None:
+    def _falsifiable(self, view: JobView) -> set[int]:
+        """Return the shards of a job whose results a lying node may have falsified unnoticed."""
         is_falsified = any(
             parse_id(view.job).first == parse_id(job).first for job in self._recorder.falsified
         )
         # `ReusedOutputs` checks that a reused result was made from the same inputs.
         is_falsified |= bool(view.row.spec.reuse and self._recorder.falsified)
-        unchecked = _unchecked(view) if is_falsified else set()
+        return _unchecked(view) if is_falsified else set()
+
+    def _check_results(self, view: JobView, log: JobLog) -> None:
+        unchecked = self._falsifiable(view)
         taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
         shards = view.shards[: view.size]
         outputs = expected_outputs(
@@ -209,6 +242,40 @@ class JobSurvival:
         prefixes = (f"{RESULT_ROW}{job}/", f"{RESULT_ROW}{job}~")
         losses = (loss for loss in self._simulator.disk_faults if loss.node == sink.id)
         return any(key.startswith(prefixes) for loss in losses for key in loss.rows)
+
+
+class OrphanedResults(Invariant):
+    """Checks that a job's results outlive its record, since they need only the sink's disk."""
+
+    triggers = (ReportJob,)
+    effect_triggers = (ReportJob,)
+
+    def __post_init__(self) -> None:
+        self._pending: dict[tuple[int, JobId, str], JobView] = {}
+        """The state behind each report that waits for a commit, by host, job and kind of report."""
+        self._reported: dict[tuple[JobId, NodeId | None], JobView] = {}
+        """The last reported state of each job, by its id and origin."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        for effect in step.effects:
+            if type(effect) is ReportJob and effect.what in MILESTONES:
+                view = host.running.scheduler.coordinator.find(effect.job)
+                if view is not None:
+                    self._pending[host.index, effect.job, effect.what] = view
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        assert isinstance(effect, ReportJob)
+        view = self._pending.pop((host.index, effect.job, effect.what), None)
+        if view is not None:
+            self._reported[view.job, view.row.home] = view
+
+    def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
+        survival = JobSurvival(simulator, recorder, self.reached)
+        without_majority = survival.jobs_without_majority()
+        for log in recorder.jobs.values():
+            view = self._reported.get((log.job, log.node))
+            if view is not None and log.job in without_majority and log.removal is None:
+                survival.check_orphaned(log, view)
 
 
 def _has_files(host: Host, job: JobId) -> bool:

@@ -22,7 +22,7 @@ class Waiver(StrEnum):
     """A reason for which a failed check is no violation. `docs/simulation/faults.md` lists them."""
 
     LOST_MAJORITY = "lost-majority"
-    """A job may be lost or stuck, because no majority of its guardians has survived."""
+    """A job's record may be lost or stuck, because no majority of its guardians has survived."""
     RESTORED_JOB = "restored-job"
     """A step of a job may be repeated, because a backup brought back an older state of the job."""
     LOST_RESULTS = "lost-results"

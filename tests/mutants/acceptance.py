@@ -58,3 +58,8 @@ def lost_results_stay_lost(original):
 @mutant("the job of a revoked node goes on", JobCoordinator, "_has_revoked_origin")
 def revoked_job_goes_on(original):
     return lambda self, job: False
+
+
+@mutant("a job that began alone never looks for guardians again", JobReplicator, "_next_attempt")
+def alone_for_ever(original):
+    return lambda self, job, now: job.deadline

@@ -10,8 +10,12 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+import protocols
+from meshd.core import OwnerKind
 from meshd.scheduler.replication.raft import RaftNode
-from protocols.types import MINUTE, SECOND
+from protocols.forward import Packet
+from protocols.guard import JobExists
+from protocols.types import MINUTE, SECOND, Cid, JobId
 from sim.cli import app
 from sim.engine.random_streams import random_stream
 from sim.fuzz.generator import generate_scenario
@@ -21,6 +25,7 @@ from sim.fuzz.shrinker import count_components
 from sim.fuzz.topologies import generate_topology
 from sim.invariants import liveness
 from sim.invariants.invariant import Violation
+from sim.invariants.stuck_jobs import StuckJobs
 from sim.invariants.waivers import Waiver, waivers_in
 from sim.world import World
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of
@@ -64,6 +69,48 @@ def test_a_job_without_a_majority_uses_a_waiver() -> None:
     world.destroy("a")
     world.destroy("b")
     assert waivers_after_recovery(world) == {Waiver.LOST_MAJORITY}
+
+
+def test_a_stuck_job_excuses_no_hold_of_another_job() -> None:
+    world = with_a_durable_job()
+    world.destroy("a")
+    world.destroy("b")
+    world.node("c").blobs.holds.declare(OwnerKind.JOB, "other", [Cid("leaked")])
+    with pytest.raises(Violation, match="pin count matches its references: c, leaked"):
+        waivers_after_recovery(world)
+
+
+def test_a_stuck_job_excuses_only_its_own_packets() -> None:
+    world = full_mesh()
+    stuck = StuckJobs(world, {JobId("job-1")})
+    ends = (world.host("a").id, world.host("b").id)
+    for job, is_own in (("job-1", True), ("job-10", False)):
+        payload = protocols.GUARD.encode(JobExists(job, 1))
+        assert stuck.owns_packet(Packet("p", *ends, "guard", payload, 0, 1, 8)) is is_own
+
+
+def test_the_results_of_a_completed_job_must_outlive_its_record(monkeypatch) -> None:
+    world = full_mesh()
+    world.submit("a", spec_of(world, "c", guardians=1, estimate_s=1.0))
+    world.run_for(5 * SECOND)
+    world.destroy("a")
+    assert waivers_after_recovery(world) == {Waiver.LOST_MAJORITY}
+    monkeypatch.setattr(type(world.node("c").scheduler.sink), "results_of", lambda *_: {})
+    with pytest.raises(Violation, match="every result is at its sink"):
+        world.check_liveness()
+
+
+def test_a_job_that_began_with_three_of_five_guardians_recruits_the_rest() -> None:
+    world = full_mesh()
+    job = world.submit("a", spec_of(world, "c", guardians=5, estimate_s=60.0))
+    world.run_for(SECOND)
+    assert world.recorder.jobs[job].reports["accepted"]
+    for name in "de":
+        world.add(name)
+        world.start(name)
+        world.connect(name, "a")
+    world.run_for(35 * SECOND)
+    assert len(world.node("a").scheduler.replicator.members_of(job)) == 5
 
 
 def test_results_that_only_a_lost_disk_held_use_a_waiver() -> None:
