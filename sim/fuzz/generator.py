@@ -30,6 +30,7 @@ from sim.fuzz.applications import application_actions
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LostDiskScenario
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
@@ -106,6 +107,9 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 
 
 def _generate_without_removal(seed: int) -> GeneratedScenario:
+    if seed in LOST_DISK_SEEDS:
+        loss = LostDiskScenario(random_stream(seed, "lost disks"))
+        return GeneratedScenario(seed, loss.draw(f"swarm-{seed}"), "lost disk", loss.faults)
     if seed in CHAIN_SEEDS:
         chain = ChainScenario(random_stream(seed, "chains"))
         draw = chain.reruns if seed % 2 else chain.one_job
