@@ -16,6 +16,7 @@ from sim.engine.random_streams import random_stream
 from sim.fuzz.campaign import CampaignResult
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.lost_disks import LOST_DISK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.seed_run import SeedResult
@@ -44,7 +45,8 @@ KINDS = (
     Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 6),
     Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 6),
     Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 6),
-    Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 12),
+    Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 15),
+    Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
 )
 
 
