@@ -50,11 +50,9 @@ def recovery_s(scenario: Scenario) -> int:
     Faults may have undone all progress, so the whole work counts. It follows the time in which the
     protocols settle, and that for which they wait for a node that has lost its disk.
     """
-    has_loss = any(isinstance(action, Destroy | Revoke | Wipe) for action in scenario.timeline)
-    loss_s = LOST_NS / SECOND if has_loss else 0
     depth = max(map(_depth, scenario.jobs), default=1)
     gaps_s = EXCHANGES * depth * _longest_gap_s(scenario)
-    return ceil(RECOVERY_S + loss_s + _work_s(scenario) + gaps_s)
+    return ceil(RECOVERY_S + _loss_s(scenario) + _work_s(scenario) + gaps_s)
 
 
 def fleet_recovery_s(sizes: Iterable[tuple[int, int]], orbit_s: int, spare_orbits: int = 0) -> int:
@@ -68,6 +66,19 @@ def fleet_recovery_s(sizes: Iterable[tuple[int, int]], orbit_s: int, spare_orbit
         spare_orbits: The number of further orbits to allow for passes that do not take place.
     """
     return sum(shards * each_s for shards, each_s in sizes) + (EXCHANGES + spare_orbits) * orbit_s
+
+
+def _loss_s(scenario: Scenario) -> float:
+    """Return the time for which jobs may wait for a node that is gone or has lost its disk.
+
+    A destroyed satellite with a single witness stays a suspect, and keeps its leases, until its
+    next contact with another node. Orbits may put that contact anywhere in the plan.
+    """
+    kinds = set(map(type, scenario.timeline))
+    if kinds.isdisjoint((Destroy, Revoke, Wipe)):
+        return 0
+    awaits_witness = Destroy in kinds and scenario.constellation and scenario.link.isl != "lattice"
+    return (LOST_NS + (OVERTIME_MAX_NS if awaits_witness else 0)) / SECOND
 
 
 def _work_s(scenario: Scenario) -> float:
