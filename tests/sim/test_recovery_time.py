@@ -16,7 +16,7 @@ from sim.invariants.overtime import IN_OVERTIME
 from sim.scenario.actions import Destroy, Submit
 from sim.scenario.files import parse_scenario, to_toml
 from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
-from tests.stored_scenarios import REGRESSIONS, StoredScenario
+from tests.stored_scenarios import REGRESSIONS, StoredScenario, violation_in
 
 JOB = Submit(source="a", sink="a", shards=8, estimate_s=40.0, deadline_s=3_600.0, at="5s")
 
@@ -46,6 +46,7 @@ def test_the_time_follows_from_work_speeds_losses_and_gaps():
     assert added_s(node=NodeRules(craft="cubesat")) == added_s() / 0.4
     assert added_s(timeline=(Destroy(nodes=("b",)),)) == 120 + 320 + 40
     assert added_s(cables=(), contacts=passes) == added_s() + 4 * 15
+    assert added_s(jobs=(), constellation="iridium", timeline=(Destroy(nodes=("b",)),)) == 120 + 540
 
 
 @pytest.mark.long
@@ -101,3 +102,10 @@ def test_a_scenario_that_outlasts_a_fixed_time_recovers_in_the_derived_time(name
 @pytest.mark.extended
 def test_the_swarm_gives_its_seeds_the_derived_time():
     assert run_seed(88_120).details == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_offers_do_not_wait_for_a_later_pass_while_their_node_is_idle_and_in_contact():
+    """Guard against offers that a forecast, made during a link's fault, put off by 190 s."""
+    assert violation_in("deferred-offers-to-idle-node") == ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from random import Random
 
 import msgspec
@@ -66,6 +67,12 @@ It is effectively unlimited, because the only eligible nodes may be far away.
 EXPLANATIONS_MAX = 4_096
 """Maximum number of shard placements kept for `meshd job explain`. The oldest is evicted first."""
 
+DEFERRAL_REVIEW_NS = 10 * SECOND
+"""Minimum interval between two checks that deferred offers still have something to wait for.
+
+The interval grows to half the age of the latest deferral, so that a long gap costs few wake-ups.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class ShardPlacement:
@@ -114,6 +121,8 @@ class ResourceBroker:
         self._candidates = CandidateCache()
         self._deferred: dict[JobId, list[tuple[Instant, int, ShardPlacement]]] = {}
         """A heap for each job of the placements whose offers wait for a later pass."""
+        self._deferred_at: Instant = 0
+        self._review_at: Instant = 0
         self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
         """The auction that placed each (job, shard), and the shard's lot index in that auction."""
 
@@ -131,7 +140,7 @@ class ResourceBroker:
         bids_at = self._auctioneer.next_deadline()
         if not self._deferred:
             return bids_at
-        times = [heap[0][0] for heap in self._deferred.values()]
+        times = [self._review_at, *(heap[0][0] for heap in self._deferred.values())]
         return min(times if bids_at is None else [*times, bids_at])
 
     def deferred(self, job: JobId) -> list[ShardPlacement]:
@@ -383,6 +392,8 @@ class ResourceBroker:
     def take_placements(self, now: Instant) -> list[ShardPlacement]:
         """Return and clear the placement decisions whose offers are due."""
         due = []
+        if self._deferred and self._review_at <= now:
+            self._review_deferred(now)
         for job, heap in list(self._deferred.items()):
             while heap and heap[0][0] <= now:
                 _, shard, placement = heapq.heappop(heap)
@@ -398,9 +409,33 @@ class ResourceBroker:
                     continue
                 key = (each.job, each.shard)
                 self._loads.on_sent(each.node, key, each.lot.work_ns, now, each.booking)
+                if not self._deferred or self._review_at > now + DEFERRAL_REVIEW_NS:
+                    self._review_at = now + DEFERRAL_REVIEW_NS
+                self._deferred_at = now
                 heap = self._deferred.setdefault(each.job, [])
                 heapq.heappush(heap, (each.booking.offer_at, each.shard, each))
         return due
+
+    def _review_deferred(self, now: Instant) -> None:
+        """Make the deferred offers due whose node is in contact and has no inputs ahead of theirs.
+
+        Their forecast has proved wrong, for example because it was made while a link was faulty.
+        """
+        self._review_at = now + max(DEFERRAL_REVIEW_NS, (now - self._deferred_at) // 2)
+        waiting = {(job, shard) for job, heap in self._deferred.items() for _, shard, _ in heap}
+        loads = self._loads
+
+        @cache
+        def is_free(node: NodeId, priority: int) -> bool:
+            if not waiting.issuperset(loads.booked_on(node)) or loads.gaps.arrival(node, now):
+                return False
+            return all(run.ready_at <= now for run in loads.shared.runs_on(node, priority, now))
+
+        for heap in self._deferred.values():
+            for index, (_, shard, each) in enumerate(heap):
+                if each.node and each.booking and is_free(each.node, each.booking.priority):
+                    heap[index] = (now, shard, each)
+            heapq.heapify(heap)
 
     def _placements(self, auction: Auction, now: Instant) -> list[ShardPlacement]:
         request: PlacementRequest = auction.subject
