@@ -19,7 +19,7 @@ docs/reference/protocol.md.
 | packet port "letter"       | Letter, Receipt                                                 |
 | packet port "file.list"    | ListFiles, FileChanges, PublishOutputs, CopyOutputs,            |
 |                            | OutputsCopied, AskDelivered, OutputsSettled, KeepCopies,        |
-|                            | CopiesKept, DiscardOutputs                                      |
+|                            | CopiesKept, DiscardOutputs, CheckCopies, CopiesChecked          |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |

@@ -213,6 +213,24 @@ class DiscardOutputs(msgspec.Struct, frozen=True, array_like=True, tag="discard-
     """The files exactly as the receiver has listed them. Any other version stays."""
 
 
+class CheckCopies(msgspec.Struct, frozen=True, array_like=True, tag="check-copies"):
+    """A question from a holder of second copies to their other holder: which are surplus?"""
+
+    nonce: Nanoseconds
+    files: Annotated[tuple[OutputFile, ...], Meta(max_length=CHANGES_MAX)]
+    """A page of the copies, or none to ask only for the checksum."""
+
+
+class CopiesChecked(msgspec.Struct, frozen=True, array_like=True, tag="copies-checked"):
+    """The reply to `CheckCopies`. There is none while the answer for some file is open."""
+
+    nonce: Nanoseconds
+    checksum: Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
+    """The CRC-32 of the sorted names of all files whose other copy the asking node should have."""
+    surplus: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
+    """The files of which the sender has the first copy, and a third node has the second."""
+
+
 FileMessage: TypeAlias = (
     ListFiles
     | FileChanges
@@ -224,5 +242,7 @@ FileMessage: TypeAlias = (
     | KeepCopies
     | CopiesKept
     | DiscardOutputs
+    | CheckCopies
+    | CopiesChecked
 )
 """Any message on packet port "file.list"."""

@@ -372,6 +372,7 @@ class Node:
             (Part.STANDING_MEMBER, self.standing_member.retries),
             (Part.PUBLICATIONS, self.publications.unsettled.retries),
             (Part.PUBLICATIONS, self.publications.copies.retries),
+            (Part.PUBLICATIONS, self.publications.surplus.retries),
             (Part.PUBLICATIONS, self.publications.disposal.retries),
             (Part.RENEWALS, self.renewals.retries),
             (Part.RECOVERY, self.recovery.questions),

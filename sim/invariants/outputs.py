@@ -13,7 +13,8 @@ from meshd.scheduler.jobs.attempts import first_id, next_attempt_id
 from meshd.scheduler.jobs.outputs.second_copies import COPY_MISSING
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.unsettled import PUBLICATION_ROW, UnsettledOutputs, publication_rows
-from protocols.files import FIRST_COPY, OutputFile, PublishedFile
+from protocols import abilities
+from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.types import MINUTE, Cid, Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
@@ -150,7 +151,7 @@ class PublishedOutputs(Invariant):
         return listed - present
 
     def _check_copies(self, view: JobView, living: list[Host], simulator: Simulator) -> None:
-        """Check that the only holder of an output that should have two has just noticed that."""
+        """Check that an output which should have two copies has two, or that this is in hand."""
         prefix = f"{view.row.spec.publish}/{first_id(view)}/"
         holders: defaultdict[_Content, list[Host]] = defaultdict(list)
         for host in living if view.row.spec.publish_copies == 2 else ():
@@ -159,6 +160,7 @@ class PublishedOutputs(Invariant):
                     holders[file.name, file.cid].append(host)
         for content, (host, *others) in holders.items():
             node = host.running
+            _check_surplus(content[0], [host, *others])
             if self._removed[content] or not self._lost[content]:
                 continue
             self.reached["a lost copy was replaced"] += bool(others)
@@ -169,6 +171,21 @@ class PublishedOutputs(Invariant):
 
     def _is_excused(self, job: JobId) -> bool:
         return waive(self.reached, Waiver.RESTORED_JOB, job in self._rolled_back)
+
+
+def _check_surplus(name: str, holders: list[Host]) -> None:
+    """Check that a second holder whose maker has replaced it is at least still asking."""
+    nodes = {host.id: host.running for host in holders}
+    copies = {key: file.copy for key, node in nodes.items() if (file := node.files.get(name))}
+    for host in (each for each in holders if copies[each.id] == SECOND_COPY):
+        node = host.running
+        maker = node.files.other_holder(name)
+        if maker is None or copies.get(maker) != FIRST_COPY:
+            continue
+        is_replaced = nodes[maker].files.other_holder(name) in nodes.keys() - {host.id}
+        if is_replaced and node.router.directory.supports(maker, abilities.LOSS_REPAIR):
+            is_asking = maker in node.publications.surplus.retries
+            require(is_asking, "a surplus copy of an output is removed", host.name, name)
 
 
 def _check_repair(host: Host, living: list[Host], now: Instant) -> None:

@@ -339,6 +339,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A node was lost with published outputs of a job that was still running.",
             "Run `meshd job retry`, which makes them again. `publish_copies = 2` prevents this.",
         ),
+        "copies-surplus": (
+            "A node has removed second copies of outputs, because another node keeps them instead.",
+            "Nothing.",
+        ),
         "outputs-removed": (
             "A node has removed a job's published outputs for `meshd job rm --outputs`.",
             "Nothing.",

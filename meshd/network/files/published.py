@@ -419,6 +419,10 @@ class PublishedFiles:
                 effects.append(self._forget_removal(next(iter(self._removed_outputs))))
         return effects
 
+    def remove_surplus(self, name: str, now: Instant) -> list[Effect]:
+        """Remove a needless copy of an output without a record, so that it may come back later."""
+        return self._remove(name, self._router.steady.read(now))
+
     def _forget_removal(self, name: str) -> Persist:
         del self._removed_outputs[name]
         return Persist(REMOVED_OUTPUT_ROW + name, None)

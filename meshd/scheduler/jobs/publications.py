@@ -46,6 +46,7 @@ from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.outputs.losses import LossDetector
 from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
+from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.jobs.timing import earliest
@@ -66,6 +67,8 @@ from protocols.files import (
     CHANGES_MAX,
     FILE_PORT,
     AskDelivered,
+    CheckCopies,
+    CopiesChecked,
     CopiesKept,
     CopyOutputs,
     DiscardOutputs,
@@ -159,6 +162,7 @@ class Publications(DeadlineReporter):
         self.losses = LossDetector(router, scheduler, census, self.unsettled, self._job_courier)
         self.disposal = OutputDisposal(router, scheduler, files, census, self.unsettled, courier)
         self.copies = SecondCopies(files, census, self.unsettled, courier, self._second_holder)
+        self.surplus = SurplusCopies(files, census, self.unsettled, self.copies, courier)
         self._receiver = CopyReceiver(
             files, self.copies, courier, scheduler.runner.child_refusal, self.disposal.is_removed
         )
@@ -181,6 +185,7 @@ class Publications(DeadlineReporter):
         return earliest(
             self.unsettled.retries.next_deadline(),
             self.copies.retries.next_deadline(),
+            self.surplus.retries.next_deadline(),
             self.disposal.retries.next_deadline(),
         )
 
@@ -198,9 +203,11 @@ class Publications(DeadlineReporter):
                 return [*replaced, *(self._on_fetched(event, now) if self._copies else ())]
             case StatementAccepted(author=node, body=Presence() as presence):
                 self.copies.on_news(node, now)
+                self.surplus.watch(node, now)
                 return self.disposal.on_presence(node, presence)
             case VerdictChanged(node=node) | TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.copies.on_news(node, now)
+                self.surplus.watch(node, now)
                 return []
             case JobInspected(job=job):
                 return self.losses.inspect(job, now)
@@ -208,7 +215,8 @@ class Publications(DeadlineReporter):
                 return self._restore(rows, now)
             case _:
                 assert isinstance(event, TimerFired)
-                return [*self.unsettled.wake(now), *self.copies.wake(now), *self.disposal.wake(now)]
+                effects = [*self.unsettled.wake(now), *self.copies.wake(now)]
+                return [*effects, *self.surplus.wake(now), *self.disposal.wake(now)]
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for file in self._files.view():
@@ -216,6 +224,8 @@ class Publications(DeadlineReporter):
                 self._router.blob_holders.add(file.cid, self._me)
         self.unsettled.restore(rows, now)
         self.copies.restore(now)
+        for node in self.copies.partners:
+            self.surplus.watch(node, now)
         self.disposal.restore(now)
         return []
 
@@ -240,9 +250,14 @@ class Publications(DeadlineReporter):
     def _on_aftercare(self, source: NodeId, message: object, now: Instant) -> list[Effect]:
         match message:
             case KeepCopies():
+                self.surplus.watch(source, now)
                 return self._receiver.on_request(source, message, now)
             case CopiesKept():
                 return self.copies.on_reply(source, message, now)
+            case CheckCopies():
+                return self.surplus.on_request(source, message, now)
+            case CopiesChecked():
+                return self.surplus.on_reply(source, message, now)
             case DiscardOutputs():
                 return self.disposal.on_discard(source, message)
             case FileChanges():  # `FileListings` has applied them.
@@ -358,6 +373,7 @@ class Publications(DeadlineReporter):
     def _publish(self, publication: UnsettledOutputs, run: RunFiles, now: Instant) -> list[Effect]:
         if run.other is not None:
             self.copies.on_paired(run.other, now)
+            self.surplus.watch(run.other, now)
         return self.unsettled.publish(publication, run, now)
 
     def _is_refused(self, key: OutputPage, run: RunFiles) -> bool:

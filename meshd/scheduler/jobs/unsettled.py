@@ -126,6 +126,11 @@ class UnsettledPublications:
         tables = (self._doubts, *self._delivered.values())
         return {file for table in tables for each in table.values() for file in each.files}
 
+    def names(self) -> set[str]:
+        """Return the names that an answer may yet withdraw, or give to a staged run's files."""
+        staged = (file for each in self.in_doubt() for run in each.staged for file in run.files)
+        return {file.name for file in staged} | {file.name for file in self.files()}
+
     def unstage(self, is_removed: Callable[[str], bool]) -> list[Effect]:
         """Drop the staged runs whose files have such names, so that no answer publishes them."""
         effects: list[Effect] = []

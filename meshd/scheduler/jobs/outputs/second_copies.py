@@ -8,7 +8,7 @@ partner is recorded before it is asked, so that a restart or a removal always fi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -92,6 +92,18 @@ class SecondCopies:
         self._reported = 0
         self.retries: RetryQueue[NodeId, FileMessage] = RetryQueue(courier, REPAIRING)
 
+    @property
+    def partners(self) -> Collection[NodeId]:
+        """The nodes that have, or have had, the other copy of an output of this node."""
+        return self._partners.keys()
+
+    def is_kept(self, file: PublishedFile, node: NodeId, now: Instant) -> bool:
+        """Return whether a file's partner has its copy, and nothing has put that in doubt."""
+        partner = self._partners.get(node)
+        if partner is None or self._census.is_lost(node, now):
+            return False
+        return partner.is_compared and file not in partner.lacking
+
     def restore(self, now: Instant) -> None:
         for file in self._files.view():
             if (node := self._files.other_holder(file.name)) and node not in self._partners:
@@ -117,7 +129,7 @@ class SecondCopies:
             return
         there = self._census.files_of(node)
         is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-        shared = self._shared_with(node) if is_able else []
+        shared = self.shared_with(node) if is_able else []
         lacking = (f for f in shared if f.name not in there or there[f.name].cid != f.cid)
         partner.lacking = {file: partner.lacking.get(file, False) for file in lacking}
         partner.is_compared = True
@@ -131,7 +143,7 @@ class SecondCopies:
         if reply.code != "ok":
             partner.refuses_until = self._router.steady.read(now) + REFUSAL_NS
         for file in partner.asked:
-            if file.name in reply.removed and self._is_shared(file, source):
+            if file.name in reply.removed and self.is_shared(file, source):
                 effects += self._files.set_other_holder(file.name, None)
             if reply.code == "ok":
                 partner.lacking.pop(file, None)
@@ -149,10 +161,12 @@ class SecondCopies:
         problem = (COPY_MISSING, f"the second copy of {count:,} of its outputs is missing")
         return [*effects, ProblemsFound("copies", (problem,) if count else ())]
 
-    def _is_shared(self, file: PublishedFile, node: NodeId) -> bool:
+    def is_shared(self, file: PublishedFile, node: NodeId) -> bool:
+        """Return whether this version of a file is here, and has `node` as its partner."""
         return self._files.other_holder(file.name) == node and self._files.get(file.name) == file
 
-    def _shared_with(self, node: NodeId) -> list[PublishedFile]:
+    def shared_with(self, node: NodeId) -> list[PublishedFile]:
+        """Return the files whose partner is `node`."""
         return [file for file in self._files.view() if self._files.other_holder(file.name) == node]
 
     def _review(self, node: NodeId, now: Instant) -> list[Effect]:
@@ -163,10 +177,10 @@ class SecondCopies:
         partner.lost_at = (partner.lost_at or steady) if is_lost else None
         if is_lost:
             partner.is_compared = False
-            partner.lacking = dict.fromkeys(self._shared_with(node), False) | partner.lacking
-        elif not partner.is_compared and self._shared_with(node):
+            partner.lacking = dict.fromkeys(self.shared_with(node), False) | partner.lacking
+        elif not partner.is_compared and self.shared_with(node):
             return [*self.retries.send(node, [node], None, now), FilesWanted((node,), follow=False)]
-        partner.lacking = {f: new for f, new in partner.lacking.items() if self._is_shared(f, node)}
+        partner.lacking = {f: new for f, new in partner.lacking.items() if self.is_shared(f, node)}
         if not partner.lacking:
             self.retries.remove(node)
             if is_lost:
