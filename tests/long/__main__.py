@@ -21,6 +21,7 @@ from pathlib import Path
 from sim.experiment import open_scenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.scenario.files import bundled_scenarios
+from tests.instants.instant_scenes import SCENARIOS as SWEPT_SCENARIOS
 from tests.long.runner import Runner, Step
 from tests.odd_peers.scene import TYPES as ALTERED_TYPES
 from tests.scheduler.replication import raft_searches
@@ -51,6 +52,8 @@ def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
     lower_bounds = Step("lower-bounds", (sys.executable, "-m", "tests.install.lower_bounds"))
     steps = [*_extended_tests(), lower_bounds, *_random_scenarios(), *_experiments(renews)]
+    for name in SWEPT_SCENARIOS:
+        steps.append(Step(f"instants-{name}", (sys.executable, "-m", "tests.instants", name)))
     for name in raft_searches.LARGE:
         steps.append(Step(f"raft-{name}", (sys.executable, "-m", raft_searches.__name__, name)))
     return sorted(steps, key=lambda step: (step.alone, step.name not in LONGEST))
