@@ -122,6 +122,18 @@ class ReplicatedJob:
         """Whether the job's Raft group has fewer members than it should."""
         return len(self.raft.hard_state.members) < self.membership.wanted
 
+    def lead_new_group(self, first_size: int, full_size: int, needs: GuardianNeeds) -> None:
+        """Become the first leader of a group that forms with `first_size` members."""
+        self.leads = True
+        self.membership.wanted = first_size
+        self.full_size = full_size
+        self.needs = needs
+
+    def aim_for_full_size(self) -> None:
+        """Want all guardians, once the job is accepted with those that were available at first."""
+        if self.membership.wanted < self.full_size and self.accept_by is None and not self.is_short:
+            self.membership.wanted = self.full_size
+
     def is_election_due(self, now: Instant) -> bool:
         due_at = None if self.raft.is_leader else self.raft.next_deadline()
         return due_at is not None and due_at <= now < self.lapses_at

@@ -341,10 +341,7 @@ class JobReplicator:
         if not fits_messages(rows, parts_max):
             return effects
         replica = self._add(job.name)
-        replica.membership.wanted = wanted
-        replica.full_size = full_size
-        replica.leads = True
-        replica.needs = needs
+        replica.lead_new_group(wanted, full_size, needs)
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
         replica.allow_for_copy(self._router, self._me, first[0], job.copied_bytes, now)
@@ -728,10 +725,7 @@ class JobReplicator:
         def find(taken: Collection[NodeId]) -> list[NodeId]:
             return self._candidates(replica.needs, taken, replica.raft.hard_state.ends_at, now)
 
-        # Acceptance waits only for the nodes that were available. The others are recruited later.
-        is_reduced = replica.membership.wanted < replica.full_size
-        if is_reduced and replica.accept_by is None and not replica.is_short:
-            replica.membership.wanted = replica.full_size
+        replica.aim_for_full_size()
         before = replica.raft.others
         is_due = now >= replica.membership.look_at
         output = replica.membership.update(replica.raft, find, now)
