@@ -36,7 +36,7 @@ class GuardianRecruitment(Invariant):
     def __post_init__(self) -> None:
         self._sampled_at: dict[int, Instant] = {}
         self._short_since: dict[int, dict[JobId, Instant]] = {}
-        """For each host, the time since which each of its jobs could have had more guardians."""
+        """The time since which each job could have had more guardians, by host."""
 
     def on_killed(self, host: Host) -> None:
         self._short_since.pop(host.index, None)
