@@ -26,7 +26,7 @@ from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
-from sim.fuzz.lost_disks import LOST_DISK_SEEDS
+from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
@@ -172,7 +172,7 @@ def _goals_of(seed: int) -> tuple[str, ...]:
     if seed in CHAIN_SEEDS:
         return CHAIN_SOMETIMES
     if seed in LOST_DISK_SEEDS:
-        return ()
+        return LOST_DISK_SOMETIMES
     return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
 
 

@@ -19,6 +19,13 @@ from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
 LOST_DISK_SEEDS = range(4_000_000, 5_000_000)
 """The seeds that have these scenarios."""
 
+LOST_DISK_SOMETIMES = (
+    "a guardian took over a job",
+    "a job was cancelled",
+    "a leader learnt that another leads its job",
+)
+"""The states that a long campaign of these seeds must reach."""
+
 RECOVERY_S = 120
 """Time that the mesh has to recover, besides the time to run its jobs once more."""
 
