@@ -47,6 +47,13 @@ def test_a_cut_while_an_output_is_copied_leaves_no_third_copy(monkeypatch):
     assert sweep("chain", failed) == []
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["wipe", "destroy"])
+def test_a_follower_survives_the_loss_of_the_sink_that_has_its_listings(fault):
+    outcome = Scene.from_name(f"chain:{fault}:a:6.037").run()
+    assert outcome == "first completed; second completed; waived lost-results"
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

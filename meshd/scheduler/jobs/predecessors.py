@@ -3,6 +3,9 @@
 It works for the waiting jobs that this node leads, and stores nothing: after a restart or a
 takeover it begins again. It believes only a committed end. If another node leads a predecessor, it
 polls that job's guardians for the record, with the messages that a restored node uses.
+
+Only the predecessor's sink keeps its listings. If they cannot be fetched, they are rebuilt from the
+holders' lists of files, and verified by their hashes in the record.
 """
 
 from __future__ import annotations
@@ -43,6 +46,13 @@ from meshd.scheduler.jobs.following import (
     PREDECESSOR_CANCELLED,
     PREDECESSOR_FAILED,
     TOO_MANY_OUTPUTS,
+)
+from meshd.scheduler.jobs.outputs.census import (
+    EMPTY_LISTING,
+    OutputCensus,
+    as_outputs,
+    listed_among,
+    output_folder,
 )
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -97,11 +107,21 @@ class _Wait:
     reading: set[Cid] = field(default_factory=set)
     files: list[tuple[int, OutputFile]] = field(default_factory=list)
     """The matching outputs in the listings that have been read, each with its shard."""
+    is_rebuilding: bool = False
+    """Whether a fetch has failed, so that listings are also rebuilt from the lists of files."""
+    has_fresh_lists: bool = False
+    """Whether all nodes in contact had sent their lists before the latest attempt to rebuild."""
 
     @property
     def next_page(self) -> ReadRecord:
         first = sum(len(page.rows) for page in self.pages)
         return ReadRecord(self.following.attempt, self.following.ends_at, first)
+
+    def add_listing(self, view: JobView, cid: Cid, files: tuple[OutputFile, ...]) -> None:
+        """Mark a listing of the predecessor as read, and keep its matching files."""
+        self.reading.discard(cid)
+        shard = self.unread.pop(cid)
+        self.files += [(shard, file) for file in files if is_taken(self.pattern, view, file.name)]
 
     def add_nodes(self, nodes: tuple[NodeId, ...]) -> None:
         self.nodes = list(dict.fromkeys((*nodes, *self.nodes)))[:POLLED_MAX]
@@ -125,6 +145,7 @@ class Predecessors:
         self._store = scheduler.coordinator.store
         self._files = files
         self._listings = listings
+        self._census = OutputCensus(router, files, listings)
         courier = Courier(me, PacketLabel.PREDECESSORS, RECOVERY_PORT, RECOVERY, router)
         self.polls: RetryQueue[JobId, RecoveryMessage] = RetryQueue(courier, POLL_BACKOFF)
         self._waits: dict[JobId, _Wait] = {}
@@ -264,6 +285,10 @@ class Predecessors:
     def _read_more(self, wait: _Wait, view: JobView) -> list[Effect]:
         """Fetch the next listings from the predecessor's sink or, after the last, start the job."""
         self.polls.remove(wait.job)
+        if wait.is_rebuilding:
+            self._rebuild(wait, view)
+        if len(wait.files) > SHARDS_MAX:
+            return self._fail(wait, TOO_MANY_OUTPUTS)
         if not wait.unread:
             self._forget(wait.job)
             files = sorted(wait.files, key=lambda each: (each[0], each[1].name))
@@ -277,22 +302,32 @@ class Predecessors:
             for cid, shard in batch.items()
         ]
 
+    def _rebuild(self, wait: _Wait, view: JobView) -> None:
+        """Take the files of each unread listing from a node that lists exactly those."""
+        wait.has_fresh_lists = not self._census.is_refreshing()
+        holders = self._census.by_shard(output_folder(view.job, view.row))
+        for cid, shard in list(wait.unread.items()):
+            found = (listed_among(files, cid) for files in holders.get(shard, {}).values())
+            files = as_outputs(next(filter(None, found), ()))
+            if files or cid == EMPTY_LISTING:
+                wait.add_listing(view, cid, files)
+
     def _on_listing(
         self, wait: _Wait, event: BlobLoaded | BlobFailed, now: Instant
     ) -> list[Effect]:
         view = wait.completed
         assert view is not None
-        if isinstance(event, BlobFailed) and event.code == "blob-missing":
+        if isinstance(event, BlobFailed) and event.code == "blob-missing" and wait.has_fresh_lists:
             return self._fail(wait, LISTING_LOST)
         if isinstance(event, BlobFailed) or event.data is None:
+            is_first = not (wait.is_rebuilding and wait.job in self.polls)
+            wait.is_rebuilding = True
             self.polls.add(wait.job, now + POLL_BACKOFF.delay_ns(2))
-            return []
+            return [FilesWanted(follow=False)] if is_first else []
         files = parse_listing(event.data)
         if files is None:
             return self._fail(wait, LISTING_LOST)
-        wait.reading.remove(event.cid)
-        shard = wait.unread.pop(event.cid)
-        wait.files += [(shard, file) for file in files if is_taken(wait.pattern, view, file.name)]
+        wait.add_listing(view, event.cid, files)
         if len(wait.files) > SHARDS_MAX:
             return self._fail(wait, TOO_MANY_OUTPUTS)
         return [] if wait.reading else self._read_more(wait, view)
