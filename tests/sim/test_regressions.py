@@ -470,3 +470,9 @@ def test_the_last_guardian_of_a_forgotten_attempt_does_not_contradict_a_retry():
 def test_a_guardian_whose_disk_is_rolled_back_is_told_again_of_a_removal():
     """Guard against it holding the removed job's blobs until the job's deadline."""
     assert violation_in("rolled-back-guardian-of-a-removed-job") == ""
+
+
+@pytest.mark.long
+def test_a_maker_that_is_cut_off_waits_to_hear_of_a_second_holder():
+    """Guard against a job that fails with `no-second-holder` only because of a partition."""
+    assert violation_in("second-holder-behind-a-partition") == ""

@@ -357,7 +357,7 @@ class Publications(DeadlineReporter):
                     made.lost_sinks or None,
                 )
                 return [self._courier.send(made.second, request, now)]
-            if not made.refusals and self._possible_holders():
+            if not made.refusals and (self._possible_holders() or self._is_cut_off(now)):
                 return []  # They are all out of reach. The coordinator will ask again.
             code = "no-second-holder"
             unknown = "none of 0.5.0 is known that has the same operator"
@@ -416,6 +416,11 @@ class Publications(DeadlineReporter):
         others = (node for node in directory.members if node != self._me)
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
+
+    def _is_cut_off(self, now: Instant) -> bool:
+        """Return whether this node knows others but reaches none, so that it hears of no joiner."""
+        others = [node for node in self._router.directory.members if node != self._me]
+        return bool(others) and not any(self._router.predict(self._me, n, now) for n in others)
 
     def _second_holder(
         self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
