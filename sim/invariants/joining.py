@@ -163,6 +163,8 @@ class BootstrapDials(Invariant):
     def __post_init__(self) -> None:
         self._addresses: dict[NodeId, dict[NodeId, set[str]]] = {}
         """The addresses of each seed that each running node has been given since it started."""
+        self._wanted: dict[NodeId, set[NodeId]] = {}
+        """The seeds to which each node wanted a link after its previous event."""
         self._joined: dict[NodeId, Instant] = {}
         """The running nodes that have had a planned link since they were last given an address.
 
@@ -183,6 +185,8 @@ class BootstrapDials(Invariant):
         for effect in step.effects:
             if type(effect) is OpenLink and effect.node in self._addresses[host.id]:
                 self._check_dial(host, effect, step.local_time)
+        seeds = self._addresses[host.id]
+        self._wanted[host.id] = set(filter(node.neighbours.wants_standing_link, seeds))
         if host.config.site and _uses_planned_link(node):
             self._joined[host.id] = step.now
 
@@ -209,14 +213,18 @@ class BootstrapDials(Invariant):
         self.reached["a seed was dialled"] += 1
         given = self._addresses[host.id][dial.node]
         is_complete = given <= set(dial.addresses) or len(dial.addresses) >= ADDRESSES_MAX
-        require(is_complete, "every address of a seed is tried", host.name, dial)
         router = node.router
+        # The plan's own dial may precede the request for the seed within one event.
+        is_new = dial.node not in self._wanted.get(host.id, ())
+        is_planned = is_new and router.contact(dial.node, now) is not None
+        require(is_complete or is_planned, "every address of a seed is tried", host.name, dial)
         is_gap = not any(router.planned_peers(at).sites for at in (now - GAP_NOTICE_NS, now))
         is_bridged = is_gap and host.id in self._joined and _is_healthy(host)
         require(not is_bridged, "a planned gap stays a gap", host.name, dial)
 
     def on_killed(self, host: Host) -> None:
         self._addresses.pop(host.id, None)
+        self._wanted.pop(host.id, None)
         self._joined.pop(host.id, None)
 
 

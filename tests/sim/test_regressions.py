@@ -476,3 +476,10 @@ def test_a_guardian_whose_disk_is_rolled_back_is_told_again_of_a_removal():
 def test_a_maker_that_is_cut_off_waits_to_hear_of_a_second_holder():
     """Guard against a job that fails with `no-second-holder` only because of a partition."""
     assert violation_in("second-holder-behind-a-partition") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_planned_dial_is_not_taken_for_that_of_a_seed():
+    """Guard against a false alarm when a jump of the clock makes both fall due in one event."""
+    assert violation_in("planned-dial-as-a-search-begins") == ""
