@@ -256,7 +256,7 @@ def _show(
         "events": f"{campaign.events:,}",
         "invariant checks": f"{campaign.checks:,}",
         "faults": f"{sum(campaign.faults.values()):,} of {len(campaign.faults)} kinds",
-        "liveness": f"recovered {RECOVERY_S} s after the last fault",
+        "liveness": f"checked {RECOVERY_S} s or more after the last fault",
     }
     print_fields(list(rows.items()))
     if campaign.faults:

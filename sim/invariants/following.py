@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from meshd.core import ReportJob, ShardFinished
 from meshd.core.storage import DAMAGED
-from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id
+from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id, shard_folder
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.following import (
@@ -16,6 +16,7 @@ from meshd.scheduler.jobs.following import (
     PREDECESSOR_FAILED,
     taken_outputs,
 )
+from meshd.scheduler.jobs.outputs.census import listed_among
 from meshd.scheduler.jobs.predecessors import is_taken
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
 from protocols.files import OutputFile
@@ -77,6 +78,15 @@ def has_failed_with_predecessor(view: JobView) -> bool:
     return view.row.code in (PREDECESSOR_FAILED, PREDECESSOR_CANCELLED)
 
 
+def _is_listed(view: JobView, shard: int, hosts: Sequence[Host]) -> bool:
+    """Return whether a shard's maker has all its files, from which its listing can be rebuilt."""
+    row = view.rows[shard]
+    folder = shard_folder(view.job, view.row, shard)
+    makers = (host.node for host in hosts if host.node and host.id == (row.maker or row.holder))
+    files = [file for node in makers for file in node.files.view() if file.name.startswith(folder)]
+    return bool(listed_among(files, row.output))
+
+
 def has_lost_outputs(view: JobView, hosts: Sequence[Host]) -> bool:
     """Return whether a job has failed for an output or a listing that none of these hosts keeps."""
     following = view.row.following
@@ -93,6 +103,8 @@ def has_lost_outputs(view: JobView, hosts: Sequence[Host]) -> bool:
     end = next((each for each in ends if each.row.status is not JobStatus.UNKNOWN), None)
     if end is None or end.row.status is not JobStatus.COMPLETED:
         return end is None
+    if all(_is_listed(end, shard, hosts) for shard in end.result_shards):
+        return False
     sinks = [node.scheduler.sink for node in nodes if node.config.node == end.sink]
     attempts = list(attempt_ids(first_id(end)))[: attempt_number(end)]
     stored = {shard for sink in sinks for name in attempts for shard in sink.by_job.get(name, ())}

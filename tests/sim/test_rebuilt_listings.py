@@ -31,3 +31,24 @@ def test_a_follower_starts_only_if_every_listing_can_be_rebuilt(removed, end):
     world.run_for(MINUTE)
     row = world.job(follower).row
     assert (row.status.value, row.code) == end
+
+
+@pytest.mark.long
+def test_a_follower_waits_for_the_list_of_a_maker_that_is_cut_off():
+    world = cabled("ab", "ac", "bc")
+    world.run_for(5 * SECOND)
+    keys = {"source": "a", "estimate_s": 1.0, "guardians": 1}
+    submit_job(world, Submit(sink="c", name="first", on=("b",), shards=2, publish="p", **keys))
+    world.run_for(10 * SECOND)
+    world.cut_off(["b"])
+    world.wipe("c")
+    world.kill("a")
+    for name in "ac":
+        world.restart(name)
+    world.run_for(10 * SECOND)
+    follower = submit_job(world, Submit(sink="a", outputs_of="first", **keys))
+    world.run_for(MINUTE)
+    world.heal()
+    world.run_for(2 * MINUTE)
+    row = world.job(follower).row
+    assert (row.status.value, row.code) == ("completed", "")
