@@ -5,6 +5,7 @@ MAKEFLAGS += --no-print-directory --silent
 unexport PYTHONDONTWRITEBYTECODE # or each daemon that a test starts compiles meshd for itself: 1 s
 
 SEED ?= 1
+SEEDS ?=
 MINUTES ?= 60
 ARGS ?=
 PREFIX ?= ~/.local
