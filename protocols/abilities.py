@@ -146,6 +146,9 @@ OUTPUT_REMOVAL = Ability(V6, is_assumed=True)
 MIXED_HOP_LIMITS = Ability(V6)
 """The node reads a separate hop limit for each record of a gossip message."""
 
+NEW_GUARDIANS = Ability(V6)
+"""The node takes `NewGuardians` for the shards that it holds."""
+
 RECALLS = Ability(V6)
 """The node answers an offer that has a `Recall` with the stored result of an earlier run."""
 

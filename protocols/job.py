@@ -310,6 +310,13 @@ class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag="heirs"):
     guardians: Members
 
 
+class NewGuardians(msgspec.Struct, frozen=True, array_like=True, tag="new-guardians"):
+    """A leader's notice to a shard's holder that the job's guardians differ from its offer's."""
+
+    job: Job_
+    guardians: Members
+
+
 class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
     """A new leader's notice that it takes over a lease that an earlier leader granted.
 
@@ -623,6 +630,7 @@ JobMessage: TypeAlias = (
     | Decline
     | Renew
     | NotLeader
+    | NewGuardians
     | Adopt
     | Overdue
     | LogOutput

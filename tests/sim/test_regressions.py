@@ -18,7 +18,7 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
 from sim.engine.modelled_shards import HostWorkers
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
 from sim.scenario.workload import modelled_job, modelled_service_turn
-from sim.world import World, WorldOptions
+from sim.world import World, WorldOptions, submit_job
 from tests.stored_scenarios import violation_in
 
 
@@ -483,3 +483,21 @@ def test_a_maker_that_is_cut_off_waits_to_hear_of_a_second_holder():
 def test_a_planned_dial_is_not_taken_for_that_of_a_seed():
     """Guard against a false alarm when a jump of the clock makes both fall due in one event."""
     assert violation_in("planned-dial-as-a-search-begins") == ""
+
+
+@pytest.mark.long
+def test_a_shard_that_began_before_its_job_had_guardians_is_adopted():
+    """Guard against a holder that knows no guardian, and keeps its shard until the deadline."""
+    world = cabled("ab", "ac", "bc")
+    world.cut_off(["c"])
+    world.run_for(5 * SECOND)
+    job = submit_job(world, Submit(source="a", sink="b", on=("b",), shards=1, estimate_s=90.0))
+    world.run_for(2 * SECOND)
+    held = world.host("b").running.scheduler.runner.held
+    (shard,) = held.values()
+    assert shard.offer.guardians == ()
+    world.heal()
+    world.run_for(30 * SECOND)
+    world.destroy("a")
+    world.run_for(70 * SECOND)
+    assert (world.job(job).row.status, held) == (JobStatus.COMPLETED, {})

@@ -6,7 +6,9 @@ import pytest
 
 from meshd.core import BlobStored, BlobWanted
 from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.guardian.replicator import BecameLeader
+from meshd.scheduler.jobs.guardian.events import (
+    BecameLeader,
+)
 from meshd.scheduler.jobs.replicated_rows import job_to_rows
 from protocols.cid import cid_of
 from protocols.guard import CheckpointAvailable

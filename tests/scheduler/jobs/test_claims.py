@@ -14,7 +14,9 @@ from meshd.core import (
     StopShard,
 )
 from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
-from meshd.scheduler.jobs.guardian.replicator import BecameLeader
+from meshd.scheduler.jobs.guardian.events import (
+    BecameLeader,
+)
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS, job_to_rows
 from meshd.scheduler.jobs.states import Phase

@@ -54,17 +54,17 @@ from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
 from meshd.scheduler.jobs.coordinator.verification import sample_copies
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
 from meshd.scheduler.jobs.following import START_KEY
-from meshd.scheduler.jobs.guardian.replicator import (
-    QUORUM_LOST,
+from meshd.scheduler.jobs.guardian.events import (
     BecameLeader,
+    GuardiansInvited,
     IdTaken,
-    JobReplicator,
     LostLeadership,
     QuorumLost,
     ReplicationEvent,
     ReplicationReady,
     RowsCommitted,
 )
+from meshd.scheduler.jobs.guardian.replicator import QUORUM_LOST, JobReplicator
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import (
@@ -607,6 +607,8 @@ class JobCoordinator:
                 return [ReportJob(job.name, "accepted")]
             case RowsCommitted(rows=rows):
                 return self._on_committed(job, rows, now)
+            case GuardiansInvited():
+                return self._grants.announce_guardians(job, now)
             case IdTaken():
                 row = replace(job.row, status=JobStatus.FAILED, code=JOB_EXISTS, ended_at=now)
                 return [

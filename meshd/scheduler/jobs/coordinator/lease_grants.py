@@ -58,6 +58,7 @@ from protocols.job import (
     HolderMessage,
     InputsReady,
     Leased,
+    NewGuardians,
     NotLeader,
     Offer,
     Release,
@@ -298,6 +299,16 @@ class LeaseGrants:
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
         return self._send_lease(job, adopt, now)
+
+    def announce_guardians(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Tell the holders of a job's shards where to find its next leader if this one is lost."""
+        leaders = self._leaders(job.name)
+        if not leaders or job.split is not None:
+            return []
+        supports = self._router.directory.supports
+        holders = dict.fromkeys(row.holder for _, row in job.rows_held() if row.holder)
+        able = (node for node in holders if supports(node, abilities.NEW_GUARDIANS))
+        return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in able]
 
     def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
         """Return the nodes whose thin routes are full of offers, and when each has room again."""

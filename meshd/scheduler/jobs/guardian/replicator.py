@@ -11,10 +11,9 @@ The coordinator learns of leadership changes and committed rows by polling for `
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from random import Random
-from typing import TypeAlias
 
 import msgspec
 
@@ -28,6 +27,16 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.departed import DepartedJobs
+from meshd.scheduler.jobs.guardian.events import (
+    BecameLeader,
+    GuardiansInvited,
+    IdTaken,
+    LostLeadership,
+    QuorumLost,
+    ReplicationEvent,
+    ReplicationReady,
+    RowsCommitted,
+)
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
@@ -73,7 +82,6 @@ from protocols.guard import (
     NodeHeartbeatReply,
     RaftMessage,
     RequestVote,
-    Term,
     VoteReply,
 )
 from protocols.job import Traffic
@@ -131,58 +139,6 @@ MESSAGE_LIFETIME_NS = 30 * SECOND
 
 FETCH_AGAIN_NS = 5 * SECOND
 """Delay before a guardian retries a failed fetch of one of a job's blobs."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicationReady:
-    """Event: a new job's guardians have it, or the wait is over, so it can be reported accepted."""
-
-    job: JobId
-
-
-@dataclass(frozen=True, slots=True)
-class RowsCommitted:
-    """Event: a quorum has stored these rows of a job, so the coordinator may act on them."""
-
-    job: JobId
-    rows: dict[str, bytes]
-
-
-@dataclass(frozen=True, slots=True)
-class BecameLeader:
-    """Event: this node now leads a job's Raft group, and must resume the job from `rows`."""
-
-    job: JobId
-    rows: dict[str, bytes]
-    term: Term
-    checkpoints: tuple[CheckpointAvailable, ...] = ()
-    """The shard checkpoints that this node had completely fetched as a follower."""
-
-
-@dataclass(frozen=True, slots=True)
-class LostLeadership:
-    """Event: this node no longer leads a job's Raft group, and must stop coordinating the job."""
-
-    job: JobId
-
-
-@dataclass(frozen=True, slots=True)
-class QuorumLost:
-    """Event: a job is long past its deadline, and no quorum was available to commit its end."""
-
-    job: JobId
-
-
-@dataclass(frozen=True, slots=True)
-class IdTaken:
-    """Event: a guardian holds a different job with a new job's id, so the new job is refused."""
-
-    job: JobId
-
-
-ReplicationEvent: TypeAlias = (
-    ReplicationReady | RowsCommitted | BecameLeader | LostLeadership | QuorumLost | IdTaken
-)
 
 
 class JobReplicator:
@@ -734,8 +690,9 @@ class JobReplicator:
             if rounds and (replica.is_short or replica.raft.unresponsive(now, GONE_NS)):
                 replica.membership.look_at += rounds * self._pace.stretch(LOOK_NS)
             return []
-        pushed = replica.push_blobs(node for node in replica.raft.others if node not in before)
-        return [*pushed, *self._after(name, replica, output, now)]
+        if invited := [node for node in replica.raft.others if node not in before]:
+            self._events.append(GuardiansInvited(name))
+        return [*replica.push_blobs(invited), *self._after(name, replica, output, now)]
 
     def _candidates(
         self, needs: GuardianNeeds, taken: Collection[NodeId], ends_at: Instant, now: Instant

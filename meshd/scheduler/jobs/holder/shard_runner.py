@@ -77,6 +77,7 @@ from protocols.job import (
     Finished,
     InputsReady,
     LogOutput,
+    NewGuardians,
     NotLeader,
     Offer,
     Probe,
@@ -408,15 +409,15 @@ class ShardRunner:
         return [*effects, *self._start(now)] if leases else []
 
     def on_new_leader(
-        self, source: NodeId, message: NotLeader | Adopt, now: Instant
+        self, source: NodeId, message: NotLeader | NewGuardians | Adopt, now: Instant
     ) -> list[Effect]:
-        """Handle a new leader's `Adopt`, or a `NotLeader` redirect that lists possible leaders."""
+        """Handle a new leader's `Adopt`, or a message that lists the possible leaders."""
         if isinstance(message, Adopt):
             return self._on_adopt(source, message, now)
         for shard in self.held.values():
             if shard.offer.job == message.job and shard.is_led_by(source):
                 shard.offer = replace(shard.offer, guardians=message.guardians)
-                shard.lost |= source == shard.scheduler
+                shard.lost |= isinstance(message, NotLeader) and source == shard.scheduler
         return []
 
     def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
