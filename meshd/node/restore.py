@@ -41,7 +41,7 @@ ROW_POLICIES: dict[RowPolicy, tuple[str, ...]] = {
         *("standing-job/", "standing-result/", "standing-order/"),
         *("standing/", "bootstrap/", "bootstrap-older/", "own-certificate"),
     ),
-    RowPolicy.FACT: ("usage/", "expired/", "departed/", "remover/", "joined/"),
+    RowPolicy.FACT: ("usage/", "expired/", "departed/", "remover/", "joined/", "expired-orders"),
     RowPolicy.SOFT_STATE: (
         *("sequence", "kept/", "sky/", "site/", "caller/", "steady-clock", "craft"),
         *("listed/", "listing/", "listing-excluded/", "problems", "health/", "standing-member/"),

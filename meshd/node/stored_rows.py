@@ -75,6 +75,7 @@ from meshd.scheduler.power.energy_model import PowerState
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import hard_states
 from meshd.scheduler.standing import duty, origin_rows
+from meshd.scheduler.standing.expired_orders import EXPIRED_ORDERS_ROW, expired_order_rows
 from meshd.scheduler.standing.removals import PROCESSED_ROW
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.certificate import SignedCertificate
@@ -99,6 +100,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     OUTPUT_REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     REMOVAL_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
+    EXPIRED_ORDERS_ROW: expired_order_rows.decode,
     duty.TASK_ROW: partial(_decode, type=duty.TaskRow),
     origin_rows.STANDING_JOB_ROW: partial(_decode, type=origin_rows.StandingRow),
     origin_rows.MEMBER_ROW: partial(_decode, type=origin_rows.MemberRow),

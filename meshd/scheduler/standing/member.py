@@ -50,6 +50,7 @@ from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
 from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow
+from meshd.scheduler.standing.expired_orders import EXPIRED_ORDERS_ROW, ExpiredOrders
 from meshd.scheduler.standing.removals import Removals
 from meshd.scheduler.standing.tasks import ENDS, START_RETRY_NS, Tasks
 from protocols.bounds import NANOSECONDS_MAX, PUSHED_BYTES_MAX
@@ -119,6 +120,7 @@ class StandingMember:
         """The next report of each job that has news, uncollected results or blobs to request."""
         self._restored_at: Instant = 0
         """The time of this node's latest declared restore, or 0 if there was none."""
+        self._expired = ExpiredOrders()
         self._removals = Removals(me, files, scheduler, self._duties.values)
         self._tasks = Tasks(me, router, scheduler, blobs, self._removals)
 
@@ -182,7 +184,8 @@ class StandingMember:
         if self._trust.is_revoked(duty.row.origin):
             return self._discard(duty, "revoked")
         if self._orphaned_at(duty) <= now:
-            return self._discard(duty, "orphaned")
+            tombstone = self._expired.add(duty, self._files.in_doubt, self._router.steady.read(now))
+            return [tombstone, *self._discard(duty, "orphaned")]
         effects = self._tasks.review_repairs(duty, now)
         has_news = bool(effects and duty.unannounced())
         if effects or (duty.start_at is not None and duty.start_at <= now):
@@ -205,6 +208,8 @@ class StandingMember:
             elif key.startswith(TASK_ROW):
                 row = msgpack.decode(value, type=TaskRow)
                 tasks[row.origin, row.job].append(row)
+            elif key == EXPIRED_ORDERS_ROW:
+                self._expired.restore(value)
             elif key == RESTORED_ROW:
                 self._restored_at = int(value)
         effects: list[Effect] = []
@@ -273,11 +278,9 @@ class StandingMember:
         duty.missing = set(duty.program)
         self._hold(duty, duty.program)
         effects: list[Effect] = [duty.persist()]
-        collected = order.collected_through
-        if collected is None or collected > steady.read(now) - ORPHANED_NS:
-            collected = -1  # The job cannot have expired since, so this is another disk's clock.
         for file in filter(self._files.is_final, self._files.view()):
-            if steady.latest(file.published_at) >= since and file.published_at > collected:
+            is_covered = steady.latest(file.published_at) >= since
+            if is_covered and not self._expired.is_collected(duty, file):
                 effects += self._enqueue(duty, file, now)
         return persist_first([*effects, *self._start(duty, now), *self._report(duty, now)])
 
