@@ -43,7 +43,7 @@ ROW_POLICIES: dict[RowPolicy, tuple[str, ...]] = {
     ),
     RowPolicy.FACT: ("usage/", "expired/", "departed/", "remover/", "joined/", "expired-orders"),
     RowPolicy.SOFT_STATE: (
-        *("sequence", "kept/", "sky/", "site/", "caller/", "steady-clock", "craft"),
+        *("sequence", "kept/", "sky/", "site/", "caller/", "steady-clock", "craft", "vacated/"),
         *("listed/", "listing/", "listing-excluded/", "problems", "health/", "standing-member/"),
     ),
     RowPolicy.REPEATED: (

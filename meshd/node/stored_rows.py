@@ -52,6 +52,7 @@ from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.node.health.dossiers import DOSSIER_ROW, dossier_rows
 from meshd.node.health.own_problems import PROBLEMS_ROW, problem_rows
 from meshd.routing.node_sites import SITE_ROW
+from meshd.routing.router import VACATED_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
 from meshd.scheduler.jobs.guardian.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
@@ -114,7 +115,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
         partial(msgspec.json.decode, type=Nanoseconds),
     ),
     ORIGINAL_ROW: original_rows.decode,
-    **dict.fromkeys((HOLDER_ROW, EXCLUDED_ROW), bytes.decode),
+    **dict.fromkeys((HOLDER_ROW, EXCLUDED_ROW, VACATED_ROW), bytes.decode),
     EPOCH_ROW: partial(msgspec.json.decode, type=DiskEpoch),
     EPOCHS_ROW: epochs_rows.decode,
     LETTER_ROW: partial(_decode, type=PostedLetter),

@@ -29,6 +29,7 @@ from meshd.core import (
     NodeLocated,
     OutagesChanged,
     PathFound,
+    Persist,
     PlanLoaded,
     RetiredSite,
     RetirementsChanged,
@@ -65,7 +66,10 @@ from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.types import SECOND, Duration, Instant, NodeId
 
-_ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, NodeLocated)
+VACATED_ROW = "vacated/"
+"""Key prefix of the empty row of a site whose node was revoked or forgotten. Its name follows."""
+
+_ONLY_FOR_SUBCLASSES = (StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
 
 
@@ -183,8 +187,8 @@ class Router(ABC):
         """Stretches this node's waits for software."""
         self.required_features: frozenset[str] = frozenset()
         """The features that a node needs before this one exchanges payloads with it."""
-        self._vacated_sites: set[int] = set()
-        """The sites of the nodes that have been revoked or forgotten since this node started."""
+        self._vacated_sites: set[str] = set()
+        """The names of the plan's sites whose nodes have been revoked or forgotten."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
@@ -225,6 +229,7 @@ class Router(ABC):
             `RoutesChanged` if routes may now differ, and `Publish` if this node's link state has to
                 be gossiped.
         """
+        stored: list[Effect] = []
         match event:
             case PlanLoaded() | OutagesChanged():
                 self._update_plan(event, now)
@@ -245,23 +250,34 @@ class Router(ABC):
             case LinkReady() | LinkLost():
                 return self._link_changed(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
-                self._remove_member(node, now)
+                stored = self._remove_member(node, now)
             case TimerFired():
                 return self._forget_ended(now)
             case _:
-                assert isinstance(event, _ONLY_FOR_SUBCLASSES)
+                self._on_other_event(event)
                 return []
         self._node_index = None
         self._corrections = self._pass_reports.corrections(self.directory)
         changed = self._routes_changed()
-        return self._review_departures(now) + changed
+        return stored + self._review_departures(now) + changed
 
-    def _remove_member(self, node: NodeId, now: Instant) -> None:
-        if (site := self.directory.site(node)) is not None:
-            self._vacated_sites.add(site)
+    def _on_other_event(self, event: Event) -> None:
+        """Handle an event that changes no route."""
+        if isinstance(event, Started):
+            keys = (key for key, _ in event.rows if key.startswith(VACATED_ROW))
+            self._vacated_sites.update(key.removeprefix(VACATED_ROW) for key in keys)
+        else:
+            assert isinstance(event, _ONLY_FOR_SUBCLASSES)
+
+    def _remove_member(self, node: NodeId, now: Instant) -> list[Effect]:
+        site = self.directory.site(node)
         self.directory.remove(node)
         self._link_states.reported.pop(node, None)
         self._pass_reports.update(node, PassReport(()), now)
+        if self.plan is None or site is None:
+            return []
+        self._vacated_sites.add(self.plan.names[site])
+        return [Persist(VACATED_ROW + self.plan.names[site], b"")]
 
     def _review_departures(self, now: Instant) -> list[Effect]:
         """Find the nodes at retired sites and their last contacts, and signal any change."""
@@ -442,7 +458,7 @@ class Router(ABC):
             peer = directory.node_at(contact.peer)
             if peer is not None and not directory.is_gone(peer):
                 return False
-            was_member = peer is not None or contact.peer in self._vacated_sites
+            was_member = peer is not None or self.plan.names[contact.peer] in self._vacated_sites
             has_lost_one |= was_member and contact.begin <= now
         return has_lost_one and self.predict(self._me, node, now) is None
 

@@ -17,6 +17,10 @@ def test_a_sink_whose_only_neighbour_is_lost_is_replaced(fate: str) -> None:
     assert violation_in(f"sink-behind-a-{fate}-neighbour") == ""
 
 
+def test_a_restart_does_not_forget_that_a_neighbour_was_revoked() -> None:
+    assert violation_in("sink-behind-a-neighbour-revoked-before-a-restart") == ""
+
+
 @pytest.mark.parametrize(
     ("contacts", "is_stranded"),
     [
