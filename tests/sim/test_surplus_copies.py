@@ -2,43 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from meshd.scheduler.jobs.outputs import surplus_copies
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
+from protocols.features import V6
 from protocols.files import CopiesChecked
 from protocols.types import MINUTE, SECOND
 from sim.invariants.invariant import Violation
-from sim.scenario.actions import Submit
-from sim.world import submit_job
+from tests.sim.copy_worlds import counts, publishing, replaced
 from tests.sim.file_worlds import own
-from tests.sim.sample_worlds import cabled
 
 pytestmark = pytest.mark.long
-
-
-def publishing(shards=1):
-    """Return three nodes at the instant when c has stored a copy, but b has not heard of that."""
-    world = cabled("ab", "ac", "bc")
-    world.run_for(5 * SECOND)
-    keys = {"on": ("b",), "estimate_s": 1.0, "publish": "p", "publish_copies": 2}
-    submit_job(world, Submit(source="a", sink="a", shards=shards, **keys))
-    world.run_while(lambda: not own(world, "c"), world.now + MINUTE)
-    return world
-
-
-def replaced(shards=1):
-    """Return the nodes when c is about to return, after a has taken over its copies."""
-    world = publishing(shards)
-    world.run_for(20 * SECOND)
-    world.kill("c")
-    world.run_for(6 * MINUTE)
-    assert len(own(world, "a")) == shards
-    return world
-
-
-def counts(world):
-    return [len(own(world, name)) for name in "abc"]
 
 
 def test_a_holder_that_was_given_up_removes_its_copies_page_by_page(monkeypatch):
@@ -86,3 +63,20 @@ def test_a_reply_is_void_once_the_maker_has_asked_for_copies_again(monkeypatch):
     surplus.watch(world.host("b").id, world.now)
     assert surplus.on_reply(world.host("b").id, reply, world.now) == []
     assert counts(world) == [0, 1, 1]
+
+
+@pytest.mark.parametrize(("is_wiped", "expected"), [(False, [1, 1, 0]), (True, [0, 1, 1])])
+def test_a_successor_of_an_earlier_release_counts_only_if_it_lists_the_copy(is_wiped, expected):
+    world = replaced()
+    host = world.host("a")
+    features = tuple(each for each in host.config.features if each != V6)
+    host.config = replace(host.config, features=features)
+    if is_wiped:
+        world.wipe("a")
+    world.kill("a")
+    world.restart("a")
+    world.connect("a", "b")
+    world.run_for(MINUTE)
+    world.restart("c")
+    world.run_for(MINUTE)
+    assert counts(world) == expected

@@ -60,6 +60,8 @@ class _Partner:
 
     lacking: dict[PublishedFile, bool] = field(default_factory=dict)
     """The files that it lacks, each with whether it has never had them."""
+    unlisted: frozenset[PublishedFile] = frozenset()
+    """The files that it lacks and cannot be asked for, because it runs release 0.5.0."""
     is_compared: bool = True
     lost_at: Instant | None = None
     refuses_until: Instant = 0
@@ -102,7 +104,7 @@ class SecondCopies:
         partner = self._partners.get(node)
         if partner is None or self._census.is_lost(node, now):
             return False
-        return partner.is_compared and file not in partner.lacking
+        return partner.is_compared and file not in partner.lacking and file not in partner.unlisted
 
     def restore(self, now: Instant) -> None:
         for file in self._files.view():
@@ -129,9 +131,10 @@ class SecondCopies:
             return
         there = self._census.files_of(node)
         is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-        shared = self.shared_with(node) if is_able else []
-        lacking = (f for f in shared if f.name not in there or there[f.name].cid != f.cid)
-        partner.lacking = {file: partner.lacking.get(file, False) for file in lacking}
+        shared = self.shared_with(node)
+        lacking = [f for f in shared if f.name not in there or there[f.name].cid != f.cid]
+        partner.lacking = {file: partner.lacking.get(file, False) for file in lacking if is_able}
+        partner.unlisted = frozenset(() if is_able else lacking)
         partner.is_compared = True
         self.retries.add(node, now)
 
