@@ -397,7 +397,9 @@ class StageInputs(Invariant):
         self.reached["work was adopted after a gap"] += has_expired
         is_checked = has_expired and index not in job.gangs
         due = self._takes(job, index) if is_checked else ()
-        self._due[host.id, (job.name, index, job.shards[index].epoch)] = [due]
+        key = (host.id, (job.name, index, job.shards[index].epoch))
+        self._due[key] = [due]
+        self._forgotten.discard(key)  # A node that was rolled back may use an epoch again.
 
     def on_killed(self, host: Host) -> None:
         self._expired = {each for each in self._expired if each[0] != host.id}

@@ -501,3 +501,10 @@ def test_a_shard_that_began_before_its_job_had_guardians_is_adopted():
     world.destroy("a")
     world.run_for(70 * SECOND)
     assert (world.job(job).row.status, held) == (JobStatus.COMPLETED, {})
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_an_adoption_after_a_rollback_is_not_taken_for_the_start_of_a_pipeline():
+    """Guard against a false alarm: the shard was running already."""
+    assert violation_in("pipeline-adopted-after-a-rollback") == ""
