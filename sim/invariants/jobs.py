@@ -368,6 +368,8 @@ class StageInputs(Invariant):
                 self._adopted(host, jobs[report.job], report)
             elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):
                 self._expired.add((host.id, report.job, report.shard, report.node))
+            elif isinstance(report, ReportJob) and report.what == "handed-over":
+                self._expired = {e for e in self._expired if e[:2] != (host.id, report.job)}
         for job in step.work.jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)

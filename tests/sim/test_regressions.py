@@ -508,3 +508,10 @@ def test_a_shard_that_began_before_its_job_had_guardians_is_adopted():
 def test_an_adoption_after_a_rollback_is_not_taken_for_the_start_of_a_pipeline():
     """Guard against a false alarm: the shard was running already."""
     assert violation_in("pipeline-adopted-after-a-rollback") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_leader_that_is_elected_again_adopts_as_a_new_leader():
+    """Guard against a false alarm about leases that had expired in its earlier term."""
+    assert violation_in("adopted-in-a-later-term") == ""
