@@ -24,7 +24,7 @@ class DiskLoss:
     jobs: frozenset[JobId]
     """The jobs of which the node lost rows as a coordinator or guardian."""
     stale_jobs: frozenset[JobId]
-    """The subset of `jobs` of which the node still has an older state."""
+    """The jobs of which the node has an older state again."""
     stale_services: frozenset[str]
     """The services that went back to an earlier turn, and therefore run turns again."""
 
@@ -35,9 +35,10 @@ class DiskLoss:
         """Compare the rows of a node's disk before and after a fault."""
         rows = {key: value for key, value in before.items() if after.get(key) != value}
         jobs = jobs_in(rows)
-        stale = (key for key in rows if key.startswith(SERVICE_ROW) and key in after)
+        returned = after.keys() - before.keys()  # as when a backup replaces a wiped disk
+        stale = (key for key in (*rows, *returned) if key.startswith(SERVICE_ROW) and key in after)
         services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
-        return cls(node, rows, jobs, jobs & jobs_in(after), services)
+        return cls(node, rows, jobs, (jobs & jobs_in(after)) | jobs_in(returned), services)
 
     def as_declared(self) -> DiskLoss:
         """Return the loss of a declared restore, after which only standing runs may be repeated."""

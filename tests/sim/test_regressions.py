@@ -515,3 +515,10 @@ def test_an_adoption_after_a_rollback_is_not_taken_for_the_start_of_a_pipeline()
 def test_a_leader_that_is_elected_again_adopts_as_a_new_leader():
     """Guard against a false alarm about leases that had expired in its earlier term."""
     assert violation_in("adopted-in-a-later-term") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_backup_brings_back_an_older_state_even_if_the_disk_was_empty():
+    """Guard against a false alarm: the rollback lost no row, but a service repeats a turn."""
+    assert violation_in("rollback-after-a-wipe") == ""
