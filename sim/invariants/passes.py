@@ -61,14 +61,16 @@ class PassLinks(Invariant):
     def _is_expected_by_peer(self, host: Host, peer: NodeId, true_now: Instant) -> bool:
         """Return whether a peer with another sky predicts a pass with a host, by its own clock.
 
-        The peer's plan also decides while the host has yet to learn the peer's site.
+        The peer's plan also decides while the host has yet to learn the peer's site, or knows that
+        their clocks disagree.
         """
         if peer not in self._plans or host.id not in self._plans:
             return False
         other, plan = self._plans[peer]
         now = other.local_time(true_now)
-        knows_site = host.running.router.directory.site(peer) is not None
-        if knows_site and plan.sky_digest == self._plans[host.id][1].sky_digest:
+        router = host.running.router
+        can_predict = router.directory.site(peer) is not None and peer not in router.clocks.errors
+        if can_predict and plan.sky_digest == self._plans[host.id][1].sky_digest:
             return False
         margin_ns = host.config.pass_tolerance_ns + CLOSING_NS
         passes = predicted_passes(plan, other.config.site, host.config.site)

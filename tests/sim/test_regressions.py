@@ -522,3 +522,9 @@ def test_a_leader_that_is_elected_again_adopts_as_a_new_leader():
 def test_a_backup_brings_back_an_older_state_even_if_the_disk_was_empty():
     """Guard against a false alarm: the rollback lost no row, but a service repeats a turn."""
     assert violation_in("rollback-after-a-wipe") == ""
+
+
+@pytest.mark.long
+def test_a_new_node_with_a_wrong_date_may_link_during_its_peers_pass():
+    """Guard against a false alarm: an empty disk shows no jump of the date."""
+    assert violation_in("new-disk-with-a-wrong-date") == ""
