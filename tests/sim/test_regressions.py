@@ -528,3 +528,9 @@ def test_a_backup_brings_back_an_older_state_even_if_the_disk_was_empty():
 def test_a_new_node_with_a_wrong_date_may_link_during_its_peers_pass():
     """Guard against a false alarm: an empty disk shows no jump of the date."""
     assert violation_in("new-disk-with-a-wrong-date") == ""
+
+
+@pytest.mark.long
+def test_a_stream_keeps_a_letters_place_while_both_ends_have_a_wrong_date():
+    """Guard against a later letter that overtakes it, so that it fails with `stream-passed`."""
+    assert violation_in("stream-under-two-wrong-dates") == ""

@@ -346,7 +346,8 @@ class LetterOutbox:
         """Return a letter with the fields filled in that let the receiver restore stream order.
 
         `after` is the number of the latest unacknowledged earlier letter in the stream, and
-        `gap_until` is the time by which all such letters will have expired.
+        `gap_until` is the time by which all such letters will have expired. A letter whose date a
+        jump has passed keeps its place, because the clock may yet be set right.
         """
         letter = msgspec.structs.replace(posted.letter, expires_at=self.expires_at(posted))
         if not letter.stream:
@@ -361,7 +362,9 @@ class LetterOutbox:
         return msgspec.structs.replace(
             letter,
             after=max((other.letter.number for other in earlier), default=0),
-            gap_until=max(map(self.expires_at, earlier), default=0),
+            gap_until=max(
+                (*map(self.expires_at, earlier), *map(self._ends_at, earlier)), default=0
+            ),
         )
 
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
