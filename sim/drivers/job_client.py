@@ -14,7 +14,7 @@ from msgspec import UNSET
 
 from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobForgotten, JobInspected, JobRetried
-from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, next_attempt_id
+from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, attempt_number, next_attempt_id
 from meshd.scheduler.jobs.predecessors import waiting_followers
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import InputError, MeshError
@@ -23,7 +23,7 @@ from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
 from sim.outcomes.outcome import Arrival
-from sim.outcomes.recorder import JobLog, JobRemoval
+from sim.outcomes.recorder import JobLog, JobRemoval, job_view
 from sim.scenario.actions import Cancel, Remove, Retry, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lineage import Lineage, file_key
@@ -163,7 +163,10 @@ class JobClient:
             return
         if any(waiting_followers(scheduler, log.job)):
             return
-        for view in filter(None, map(scheduler.find, attempt_ids(log.job))):
+        # A restored origin may lack the record of an earlier attempt that its guardians have.
+        names = list(attempt_ids(log.job))[: attempt_number(latest)]
+        views = (scheduler.find(n) or job_view(world.hosts.values(), n, host.id) for n in names)
+        for view in filter(None, views):
             nodes = (view.sink, *scheduler.replicator.members_of(view.job))
             if attempt := world.recorder.jobs.get(world.recorder.job_key(view.job, host.id)):
                 stores = [each.blobs for each in world.hosts.values()]

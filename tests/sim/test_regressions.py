@@ -534,3 +534,10 @@ def test_a_new_node_with_a_wrong_date_may_link_during_its_peers_pass():
 def test_a_stream_keeps_a_letters_place_while_both_ends_have_a_wrong_date():
     """Guard against a later letter that overtakes it, so that it fails with `stream-passed`."""
     assert violation_in("stream-under-two-wrong-dates") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_an_attempt_that_its_user_has_removed_does_not_count_as_lost():
+    """Guard against a false alarm when the restored origin has only the record of the retry."""
+    assert violation_in("removal-after-a-restored-retry") == ""
