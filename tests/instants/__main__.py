@@ -1,6 +1,6 @@
 """Try one fault at each node and at every instant of small scenarios, and check each ending.
 
-Example: python -m tests.instants chain --fault cut --every 7
+Example: python -m tests.instants chain --fault cut --stride 7
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def parse_options(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
     parser.add_argument("scenarios", nargs="*", help=f"of {', '.join(SCENARIOS)}; all by default")
     parser.add_argument("--fault", action="append", choices=FAULTS, help="try only this fault")
-    parser.add_argument("--every", type=int, default=1, metavar="N", help="run each Nth scene")
+    parser.add_argument("--stride", type=int, default=1, metavar="N", help="run each Nth scene")
     parser.add_argument("--list", action="store_true", help="list the scenes, and run none")
     parser.add_argument("--scene", help="run one scene, such as chain:cut:b:6.05")
     parser.add_argument("--plant", metavar="BUG", help="plant a bug of tests/mutants first")
@@ -64,10 +64,10 @@ def parse_options(arguments: list[str] | None) -> argparse.Namespace:
         importlib.import_module("tests.mutants.hunt")  # It registers all bugs, which takes seconds.
         if options.plant not in MUTANTS:
             parser.error(f"no bug in tests/mutants is called {options.plant!r}")
-    if options.every < 1:
-        parser.error("--every must be at least 1")
+    if options.stride < 1:
+        parser.error("--stride must be at least 1")
     if options.scene is not None:
-        if options.scenarios or options.fault or options.list or options.every > 1:
+        if options.scenarios or options.fault or options.list or options.stride > 1:
             parser.error("--scene can be combined only with --plant")
         try:
             options.scene = Scene.from_name(options.scene)
@@ -86,9 +86,9 @@ def main(arguments: list[str] | None = None) -> int:
         for name in options.scenarios or SCENARIOS:
             scenes = [each for each in scenes_of(name) if each.fault in (options.fault or FAULTS)]
             if options.list:
-                say(*scenes[:: options.every], sep="\n")
+                say(*scenes[:: options.stride], sep="\n")
             else:
-                failed += sweep(name, scenes[:: options.every])
+                failed += sweep(name, scenes[:: options.stride])
     if failed:
         plant = f" --plant {options.plant}" if options.plant else ""
         say(f"To see why a scene fails, run: {COMMAND} --scene {failed[0]}{plant}")

@@ -58,7 +58,7 @@ def test_a_follower_survives_the_loss_of_the_sink_that_has_its_listings(fault):
     ("arguments", "message"),
     [
         ("chains", "is not one of cancel, chain"),
-        ("--every 0", "at least 1"),
+        ("--stride 0", "at least 1"),
         ("--scene chain", "SCENARIO:FAULT:NODE:SECONDS"),
         ("--scene chain:cut:a:nan", "SCENARIO:FAULT:NODE:SECONDS"),
         ("--scene chain:cut:z:6", "is not one of a, b, c"),
