@@ -13,6 +13,7 @@ from random import Random
 from msgspec.structs import replace
 
 from sim.faults.registry import format_seconds
+from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Cancel, Drain, Kill, Outage, Post, Reboot, Submit, Wipe
 from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
 
@@ -25,9 +26,6 @@ LOST_DISK_SOMETIMES = (
     "a leader learnt that another leads its job",
 )
 """The states that a long campaign of these seeds must reach."""
-
-RECOVERY_S = 120
-"""Time that the mesh has to recover, besides the time to run its jobs once more."""
 
 
 class LostDiskScenario:

@@ -16,7 +16,7 @@ from pathlib import Path
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.orbits.sky.timescale import parse_duration
+from meshd.base.units import parse_duration
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from protocols.types import SECOND
 from sim.scenario.actions import Destroy, Revoke, Serve, Submit, Wipe
