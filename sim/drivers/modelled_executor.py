@@ -179,7 +179,12 @@ class ModelledExecutor:
     async def work(self, host: Host, run: str) -> None:
         """Run a worker until its stream or its shard ends. Even a local one uses a stream."""
         streams = self._world.applications_of(host).streams
-        stream = streams.open(self._host.id, Target("worker", run))
+        try:
+            stream = streams.open(self._host.id, Target("worker", run))
+        except MeshError:  # The coordinator learns of it when the shard ends.
+            await trio.sleep(DEMAND_S)
+            self._world.stop_run(host, run)
+            return
         async with task_group() as tasks:
             tasks.start_soon(self._answer, stream)
             while run in host.runs and stream.error is None:  # noqa: ASYNC110 - runs have no event

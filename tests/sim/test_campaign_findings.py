@@ -1,0 +1,20 @@
+"""The scenarios with which campaigns of fresh seeds have found a fault of a node or of a check."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.stored_scenarios import violation_in
+
+FINDINGS = {
+    "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
+    "worker-without-a-stream": "A refused stream ends only its worker.",
+}
+"""The name of each stored scenario, and what it shows."""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("name", FINDINGS)
+def test_a_scenario_that_once_failed_breaks_no_invariant(name):
+    assert violation_in(name) == "", FINDINGS[name]
