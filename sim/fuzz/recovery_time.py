@@ -17,6 +17,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.units import parse_duration
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from protocols.types import SECOND
 from sim.scenario.actions import Destroy, Revoke, Serve, Submit, Wipe
@@ -72,13 +73,15 @@ def _loss_s(scenario: Scenario) -> float:
     """Return the time for which jobs may wait for a node that is gone or has lost its disk.
 
     A destroyed satellite with a single witness stays a suspect, and keeps its leases, until its
-    next contact with another node. Orbits may put that contact anywhere in the plan.
+    next contact with another node. Orbits may put that contact anywhere in the plan. A node
+    behind passes is gone only when it has missed two, and each is judged after its tolerance.
     """
     kinds = set(map(type, scenario.timeline))
     if kinds.isdisjoint((Destroy, Revoke, Wipe)):
         return 0
     awaits_witness = Destroy in kinds and scenario.constellation and scenario.link.isl != "lattice"
-    return (LOST_NS + (OVERTIME_MAX_NS if awaits_witness else 0)) / SECOND
+    passes_ns = 2 * PASS_TOLERANCE_NS if Destroy in kinds and scenario.contacts else 0
+    return (LOST_NS + (OVERTIME_MAX_NS if awaits_witness else passes_ns)) / SECOND
 
 
 def _work_s(scenario: Scenario) -> float:

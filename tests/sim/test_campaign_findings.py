@@ -9,6 +9,7 @@ from tests.stored_scenarios import violation_in
 FINDINGS = {
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
+    "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -46,6 +46,8 @@ def test_the_time_follows_from_work_speeds_losses_and_gaps():
     assert added_s(node=NodeRules(craft="cubesat")) == added_s() / 0.4
     assert added_s(timeline=(Destroy(nodes=("b",)),)) == 120 + 320 + 40
     assert added_s(cables=(), contacts=passes) == added_s() + 4 * 15
+    lost = {"jobs": (), "timeline": (Destroy(nodes=("b",)),)}
+    assert added_s(cables=(), contacts=passes, **lost) == 120 + 4 * 15 + 2 * 180
     assert added_s(jobs=(), constellation="iridium", timeline=(Destroy(nodes=("b",)),)) == 120 + 540
 
 
