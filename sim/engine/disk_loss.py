@@ -27,6 +27,8 @@ class DiskLoss:
     """The jobs of which the node has an older state again."""
     stale_services: frozenset[str]
     """The services that went back to an earlier turn, and therefore run turns again."""
+    unguarded_jobs: frozenset[JobId] = frozenset()
+    """The jobs that have no other voting guardian in the state that the disk now has."""
 
     @classmethod
     def from_rows(
@@ -38,7 +40,10 @@ class DiskLoss:
         returned = after.keys() - before.keys()  # as when a backup replaces a wiped disk
         stale = (key for key in (*rows, *returned) if key.startswith(SERVICE_ROW) and key in after)
         services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
-        return cls(node, rows, jobs, (jobs & jobs_in(after)) | jobs_in(returned), services)
+        stale_jobs = (jobs & jobs_in(after)) | jobs_in(returned)
+        led = (job for job in stale_jobs if JOB_ROW + job in after)
+        unguarded = frozenset(job for job in led if set(raft_state_in(after, job).voters) <= {node})
+        return cls(node, rows, jobs, stale_jobs, services, unguarded)
 
     def as_declared(self) -> DiskLoss:
         """Return the loss of a declared restore, after which only standing runs may be repeated."""

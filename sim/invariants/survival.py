@@ -173,9 +173,11 @@ class JobSurvival:
 
     def _has_failed_alone(self, view: JobView) -> bool:
         """Return whether a job has failed for a missing blob at the only member of its group."""
-        return view.row.code == "blob-missing" and any(
+        losses = self._simulator.disk_faults
+        is_alone = any(view.job in loss.unguarded_jobs for loss in losses) or any(
             list(raft_state_in(host.rows, view.job).voters) == [host.id] for host in self._remaining
         )
+        return view.row.code == "blob-missing" and is_alone
 
     def _has_lost_input(self, view: JobView, log: JobLog) -> bool:
         """Return whether a job has failed for a blob of its own that damage has taken for good."""

@@ -10,6 +10,7 @@ FINDINGS = {
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
+    "rollback-after-a-removal": "A job that returns without its files may fail.",
 }
 """The name of each stored scenario, and what it shows."""
 
