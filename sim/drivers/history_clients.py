@@ -207,7 +207,8 @@ class _JobClients:
         taken = {taken for shard in spec.shards for taken in shard.takes}
         outputs = enumerate(expected_outputs(spec, job, self._world.recorder.equivalents))
         expected = {shard: str(output) for shard, output in outputs if shard not in taken}
-        return StartJob(job, _content(spec), expected, attempt)
+        follows = spec.outputs_of.job if spec.outputs_of else ""
+        return StartJob(job, _content(spec), expected, attempt, follows=follows)
 
     def _learn_answers(self, view: JobView | None) -> None:
         """Fill in the right answers of a following job. `FollowedOutputs` checks its inputs."""

@@ -41,6 +41,8 @@ class StartJob(_Value, frozen=True, tag="submit"):
     """Answer: the number of guardians that the job should have."""
     durable: bool = False
     """Answer: whether the job was promised to survive the loss of a minority of its guardians."""
+    follows: str = ""
+    """The job whose outputs this one takes, and for whose end it therefore waits."""
 
 
 class CancelJob(_Value, frozen=True, tag="cancel"):

@@ -75,7 +75,7 @@ class _Job:
             if submit.is_ok:
                 yield from self._second_end(submit, waive)
             if submit.is_ok and self._must_survive(submit) and not self._may_be_removed:
-                yield from self._outcome(submit)
+                yield from self._outcome(submit, waive)
 
     @property
     def _may_be_removed(self) -> bool:
@@ -168,7 +168,7 @@ class _Job:
 
     # --- acknowledged means kept ----------------------------------------------------------------
 
-    def _outcome(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+    def _outcome(self, submit: Operation[StartJob], waive: Waive) -> Iterator[Anomaly]:
         """Check what the final reads say of an accepted job."""
         finals = [read for read in self.reads if read.final and read.begin > submit.end]
         own = [read for read in finals if read.is_ok and read.value.content == submit.value.content]
@@ -177,7 +177,7 @@ class _Job:
         ended = [
             read for read in self._reads_of(submit) if read.final and read.value.status in ENDS
         ]
-        if not ended:
+        if not ended and not waive("lost-majority", bool(own) and self._is_held_up(submit)):
             seen = sorted({read.value.status for read in own}) or ["known to no node"]
             yield anomaly(KEPT, f"job {self.name} is {' or '.join(seen)}", submit, *finals)
         for read in finals:
@@ -195,6 +195,15 @@ class _Job:
                 yield anomaly(KEPT, f"job {self.name} was cancelled unasked", submit, read)
             elif read.value.status == "completed":
                 yield from self._results_at_sink(submit, read)
+
+    def _is_held_up(self, submit: Operation[StartJob]) -> bool:
+        """Return whether a job follows one that has never ended, after the loss of a disk.
+
+        The predecessor's own check decides whether that loss excuses it.
+        """
+        reads = (read.value for read in self.operations.ok(ReadJob))
+        has_ended = any(each.job == submit.value.follows and each.status in ENDS for each in reads)
+        return bool(submit.value.follows and self.operations.lost_disks(0)) and not has_ended
 
     def _may_be_cancelled(self, submit: Operation[StartJob]) -> bool:
         is_asked = any(cancel.type != "fail" for cancel in self.cancels)

@@ -82,6 +82,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
                 require(not any(linked), "no linked neighbour is still missed", name)
     survival = JobSurvival(simulator, recorder, reached)
     without_majority = survival.jobs_without_majority()
+    without_majority |= survival.followers_of(without_majority)
     for log in recorder.jobs.values():
         if log.reports["accepted"]:
             survival.check(log, has_majority=log.job not in without_majority)

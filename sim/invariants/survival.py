@@ -61,6 +61,18 @@ class JobSurvival:
         jobs.update(job for host in simulator.hosts.values() for job in jobs_in(host.rows))
         return {job for job in sorted(jobs) if not self._is_promised(job)}
 
+    def followers_of(self, stuck: set[JobId]) -> set[JobId]:
+        """Return the running jobs that wait, directly or not, for one of these jobs to end."""
+        unended: set[JobId] = set()
+        for log in self._recorder.jobs.values() if stuck else ():  # Predecessors come first.
+            view = job_view(self._remaining, log.job, log.node)
+            if view is not None and view.row.status is not JobStatus.RUNNING:
+                continue
+            following = view.row.following if view and view.row.awaits_outputs else None
+            if log.job in stuck or (following and following.attempt in unended):
+                unended.add(log.job)
+        return unended - stuck
+
     def _is_promised(self, job: JobId) -> bool:
         lost = self._lost_states(job)
         logs = [log for log in self._recorder.jobs.values() if log.job == job]

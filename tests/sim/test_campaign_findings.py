@@ -11,6 +11,7 @@ FINDINGS = {
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "rollback-after-a-removal": "A job that returns without its files may fail.",
+    "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
 }
 """The name of each stored scenario, and what it shows."""
 
