@@ -30,6 +30,9 @@ DOWNTIME_MAX_NS = 48 * HOUR
 ABSENCE_MAX_NS = 365 * 24 * HOUR
 """Longest jump that may have been real downtime. After a longer one, a date was surely wrong."""
 
+UNDONE_NS = HOUR
+"""Largest sum of jumps that cancel each other. The downtime of their reboots remains in it."""
+
 PROBATION_NS = 7 * 24 * HOUR
 """Time without a jump or a neighbour that disagrees, after which the new date is believed."""
 
@@ -145,14 +148,17 @@ class SteadyClock:
         """Return a date that this node derived from its clock, corrected for the jumps since.
 
         The date stands if a neighbour agreed with the clock of that time and the jumps may have
-        been real downtime.
+        been real downtime. They were not if they have only undone an earlier jump backwards.
 
         Args:
             ahead_ns: The value of `ahead_ns` when the date was derived.
         """
-        jumped_ns = self._row.ahead_ns - ahead_ns
-        if ahead_ns in self._row.witnessed and abs(jumped_ns) <= ABSENCE_MAX_NS:
-            return date
+        row = self._row
+        jumped_ns = row.ahead_ns - ahead_ns
+        if ahead_ns in row.witnessed and abs(jumped_ns) <= ABSENCE_MAX_NS:
+            earlier = row.witnessed[: row.witnessed.index(ahead_ns)]
+            if jumped_ns <= 0 or all(abs(row.ahead_ns - each) > UNDONE_NS for each in earlier):
+                return date
         return min(max(0, date + jumped_ns), NANOSECONDS_MAX)
 
     # --- changes --------------------------------------------------------------------------------

@@ -169,6 +169,20 @@ def test_only_the_latest_agreements_keep_a_date_from_being_corrected() -> None:
     assert computer.clock.redated(T0, 0) == T0 + WITNESSED_MAX * DAY
 
 
+@pytest.mark.parametrize(("error_ns", "moved_ns"), [(0, 3 * DAY), (9 * DAY, 0)])
+def test_a_witnessed_date_is_corrected_only_if_its_jump_is_undone(error_ns, moved_ns) -> None:
+    computer = Computer()
+    computer.meet()
+    computer.reboot(-3 * DAY)
+    computer.meet(-3 * DAY)
+    ahead_ns = computer.clock.ahead_ns
+    computer.set(error_ns)
+    assert computer.clock.redated(T0, ahead_ns) == T0 + moved_ns
+    computer.meet(error_ns)
+    computer.run(PROBATION_NS)
+    assert computer.clock.redated(T0, ahead_ns) == T0 + moved_ns
+
+
 def test_the_least_recent_clock_error_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clocks, "ERRORS_MAX", 2)
     offsets = clocks.ClockOffsets()

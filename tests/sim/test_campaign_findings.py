@@ -12,6 +12,7 @@ FINDINGS = {
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "rollback-after-a-removal": "A job that returns without its files may fail.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
+    "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
 }
 """The name of each stored scenario, and what it shows."""
 
