@@ -13,6 +13,7 @@ FINDINGS = {
     "rollback-after-a-removal": "A job that returns without its files may fail.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
+    "job-from-a-wrong-date": "A job gets no guardian that takes it for expired.",
 }
 """The name of each stored scenario, and what it shows."""
 

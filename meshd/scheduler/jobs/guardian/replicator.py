@@ -40,7 +40,7 @@ from meshd.scheduler.jobs.guardian.events import (
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
-from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
+from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
     JobEnd,
@@ -283,7 +283,9 @@ class JobReplicator:
         """
         full_size = job.row.spec.guardians or REPLICAS
         needs = GuardianNeeds.from_row(job.row)
-        others = self._candidates(needs, (), job.deadline, now) if full_size > 1 else []
+        # Guardians know only the date of the deadline, which a jump of the clock may have passed.
+        is_wanted = full_size > 1 and now < job.row.deadline
+        others = self._candidates(needs, (), job.deadline, now) if is_wanted else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(full_size, len(others) + 1 - len(others) % 2)
         if wanted == 1 or len(self.live) >= REPLICATED_JOBS_MAX:
@@ -389,7 +391,7 @@ class JobReplicator:
                 return answer
             effects = self._make_room()
             is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
-            if not (isinstance(message, AppendRows) or is_vouched) or is_full:
+            if not (self._is_invitation(message, now) or is_vouched) or is_full:
                 return effects
             self._add(name)
         replica = self.replicas[name]
@@ -417,6 +419,12 @@ class JobReplicator:
             self._attempts.set(name, None)
             self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
+
+    def _is_invitation(self, message: RaftMessage, now: Instant) -> bool:
+        """Return whether a message brings a job that would not be dropped at once as lapsed."""
+        if not isinstance(message, AppendRows):
+            return False
+        return now - self._pace.stretch(LAPSE_NS) < self._router.steady.surely_at(message.ends_at)
 
     def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
         """Return whether a message is from the Raft group of a different job with the same id.
