@@ -14,6 +14,7 @@ FINDINGS = {
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
     "job-from-a-wrong-date": "A job gets no guardian that takes it for expired.",
+    "removal-lost-with-its-home": "Any guardian dismisses one that missed a removal.",
 }
 """The name of each stored scenario, and what it shows."""
 

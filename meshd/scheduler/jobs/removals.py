@@ -148,12 +148,15 @@ class JobRemovals:
 
         Such a guardian was not known at the removal, or its disk has been rolled back. The job's
         home repeats the removal, or else the guardian would hold its blobs until the deadline.
+        Any other guardian dismisses it, since the home may have lost the removal with its disk.
         """
         removed = self._recent.get(message.job)
         if removed is None or not isinstance(message, AppendRows | RequestVote):
             return None
         if removed.deadline is None or removed.deadline != message.ends_at:
             return None
+        if removed.home not in (self._me, source) and isinstance(message, RequestVote):
+            return [self._replicator.dismiss(source, message, now)]
         job = parse_id(message.job).first
         if removed.home != self._me or source in self.awaited(job) or self._views(job):
             return []

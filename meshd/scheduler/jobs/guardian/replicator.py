@@ -327,6 +327,11 @@ class JobReplicator:
         self._events.append(LostLeadership(job))
         return self._forget(job)
 
+    def dismiss(self, node: NodeId, request: RequestVote, now: Instant) -> Effect:
+        """Tell a candidate to delete its copy of a job that was discarded here."""
+        held = (request.held_term, request.held_version)
+        return self._send(node, MemberRemoved(request.job, *held, request.ends_at), now)
+
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
         """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
 
