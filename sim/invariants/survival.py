@@ -76,6 +76,10 @@ class JobSurvival:
     def _is_promised(self, job: JobId) -> bool:
         lost = self._lost_states(job)
         logs = [log for log in self._recorder.jobs.values() if log.job == job]
+        losses = self._simulator.disk_faults
+        rolled_back = {loss.node for loss in losses if job in loss.stale_jobs - loss.jobs}
+        if any(log.removal and log.node in rolled_back for log in logs):
+            return False  # It is back at its home, but its other guardians have deleted it.
         if any(2 * len(lost) < log.durable_among for log in logs):
             return True
         intact = [

@@ -15,6 +15,7 @@ FINDINGS = {
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
     "job-from-a-wrong-date": "A job gets no guardian that takes it for expired.",
     "removal-lost-with-its-home": "Any guardian dismisses one that missed a removal.",
+    "removed-job-back-at-its-home": "A job that all others have deleted may be stuck.",
 }
 """The name of each stored scenario, and what it shows."""
 
