@@ -57,6 +57,7 @@ from sim.history.jobs import ENDS
 from sim.history.log import HistoryLog
 from sim.history.operations import DISK_LOSSES
 from sim.invariants.invariant import Violation
+from sim.invariants.stuck_jobs import jobs_awaiting_room
 from sim.invariants.waivers import Waiver, waive
 from sim.scenario.actions import Action, FaultAction, Heal, Recover
 from sim.scenario.node_selection import as_names
@@ -119,6 +120,8 @@ class HistoryClients:
             Violation: For the first broken promise, unless the world's invariants are disabled.
         """
         self._requests.abandon()
+        for name in sorted({*jobs_awaiting_room(self._world, self._world.recorder).values()}):
+            self._log.instant(name, InjectFault("full-store"))
         self._jobs.final_reads()
         self._letters.final_reads()
         checker = self._world.checker

@@ -160,7 +160,8 @@ class UseModel(_Value, frozen=True, tag="use-model"):
 class InjectFault(_Value, frozen=True, tag="fault"):
     """A fault, or its end, at the entry's node. `kind` is the `do` of a scenario's timeline.
 
-    The kind "retention" marks a node that deletes old results.
+    The kind "retention" marks a node that deletes old results. "full-store" marks one that a job
+    needs, and whose store is full of what it must keep at the time of the final reads.
     """
 
     kind: str

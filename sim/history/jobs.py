@@ -177,7 +177,7 @@ class _Job:
         ended = [
             read for read in self._reads_of(submit) if read.final and read.value.status in ENDS
         ]
-        if not ended and not waive("lost-majority", bool(own) and self._is_held_up(submit)):
+        if not ended and not (own and self._may_wait(submit, waive)):
             seen = sorted({read.value.status for read in own}) or ["known to no node"]
             yield anomaly(KEPT, f"job {self.name} is {' or '.join(seen)}", submit, *finals)
         for read in finals:
@@ -195,6 +195,10 @@ class _Job:
                 yield anomaly(KEPT, f"job {self.name} was cancelled unasked", submit, read)
             elif read.value.status == "completed":
                 yield from self._results_at_sink(submit, read)
+
+    def _may_wait(self, submit: Operation[StartJob], waive: Waive) -> bool:
+        is_full = bool(self.operations.struck(["full-store"]))
+        return waive("lost-majority", self._is_held_up(submit)) or waive("full-disk", is_full)
 
     def _is_held_up(self, submit: Operation[StartJob]) -> bool:
         """Return whether a job follows one that has never ended, after the loss of a disk.

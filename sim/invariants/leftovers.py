@@ -34,16 +34,18 @@ class Leftovers:
     know that the loss is permanent.
 
     Args:
-        without_majority: The jobs that may be stuck, since a majority of their guardians is lost.
+        jobs: The jobs that may be stuck, for want of a majority of their guardians or of room.
+        waiver: The waiver under which their leftovers are counted.
     """
 
     def __init__(
-        self, simulator: Simulator, reached: Counter[str], without_majority: set[JobId]
+        self, simulator: Simulator, reached: Counter[str], jobs: set[JobId], waiver: Waiver
     ) -> None:
         self._simulator = simulator
         self._reached = reached
-        self._without_majority = without_majority
-        self._stuck = StuckJobs(simulator, without_majority)
+        self._jobs = jobs
+        self._waiver = waiver
+        self._stuck = StuckJobs(simulator, jobs)
         gone = simulator.destroyed | simulator.revoked | simulator.absent
         self._gone = {simulator.hosts[name].id for name in gone}
 
@@ -75,10 +77,10 @@ class Leftovers:
         return is_periodic or packet.destination in self._gone
 
     def _is_for_stuck_job(self, packet: Packet) -> bool:
-        """Return whether a packet is sent for a job that has lost its majority."""
+        """Return whether a packet is sent for a job that may be stuck."""
         is_alive = self._simulator.now <= packet.expires_at + EXPIRY_SLACK_NS
         is_excused = is_alive and self._stuck.owns_packet(packet)
-        return waive(self._reached, Waiver.LOST_MAJORITY, is_excused)
+        return waive(self._reached, self._waiver, is_excused)
 
     def _check_letters(self, host: Host, node: Node) -> None:
         letters = [
@@ -99,7 +101,7 @@ class Leftovers:
     def _check_work(self, host: Host, node: Node) -> None:
         for fetch in node.blobs.view():
             is_stuck = self._stuck.count_holds(node, fetch.cid) > 0
-            is_fine = waive(self._reached, Waiver.LOST_MAJORITY, is_stuck)
+            is_fine = waive(self._reached, self._waiver, is_stuck)
             require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
         going = [service.name for service in node.services.view() if not service.row.stopped]
@@ -118,11 +120,11 @@ class Leftovers:
             is_counted = count == wanted[cid] or cid in host.model_blobs
             # The nodes of a job that cannot end keep its blobs until it expires.
             is_stuck = count == wanted[cid] + self._stuck.count_holds(node, cid)
-            is_fine = is_counted or waive(self._reached, Waiver.LOST_MAJORITY, is_stuck)
+            is_fine = is_counted or waive(self._reached, self._waiver, is_stuck)
             require(is_fine, "a blob's pin count matches its references", host.name, cid, count)
 
     def _is_stuck(self, job: JobId) -> bool:
-        return waive(self._reached, Waiver.LOST_MAJORITY, job in self._without_majority)
+        return waive(self._reached, self._waiver, job in self._jobs)
 
     @staticmethod
     def _require_none(items: Sequence[object], invariant: str, host: Host) -> None:

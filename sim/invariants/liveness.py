@@ -34,6 +34,7 @@ from sim.invariants.leftovers import Leftovers
 from sim.invariants.letters import had_mail
 from sim.invariants.packets import count_packets
 from sim.invariants.sky import check_versions_spread
+from sim.invariants.stuck_jobs import jobs_awaiting_room
 from sim.invariants.survival import JobSurvival
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import LetterOutcome
@@ -83,10 +84,13 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
     survival = JobSurvival(simulator, recorder, reached)
     without_majority = survival.jobs_without_majority()
     without_majority |= survival.followers_of(without_majority)
+    without_room = set(jobs_awaiting_room(simulator, recorder))
     for log in recorder.jobs.values():
-        if log.reports["accepted"]:
+        lacks_room = waive(reached, Waiver.FULL_DISK, log.job in without_room)
+        if log.reports["accepted"] and not lacks_room:
             survival.check(log, has_majority=log.job not in without_majority)
-    leftovers = Leftovers(simulator, reached, without_majority)
+    waiver = Waiver.LOST_MAJORITY if without_majority else Waiver.FULL_DISK
+    leftovers = Leftovers(simulator, reached, without_majority | without_room, waiver)
     for host in living_hosts(simulator):
         leftovers.check(host)
         check_running_sums(host)

@@ -1,4 +1,4 @@
-"""Attribution of blobs and packets to the jobs that have lost a majority of their guardians."""
+"""The jobs that cannot end, for want of guardians or of room, and their blobs and packets."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.node.node import Node
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
+from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.forward import Packet
 from protocols.guard import NodeHeartbeat, NodeHeartbeatReply
 from protocols.job import Bid, Probe
 from protocols.types import Cid, JobId
+from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 from sim.invariants.encryption import plain_text_of
+from sim.outcomes.recorder import OutcomeRecorder, job_view
 
 WORKING_KINDS = (
     OwnerKind.JOB,
@@ -30,6 +33,36 @@ WORKING_KINDS = (
     OwnerKind.STAGED,
 )
 """The kinds of owners that hold a blob only until their job ends. Their keys begin with its id."""
+
+
+def jobs_awaiting_room(simulator: Simulator, recorder: OutcomeRecorder) -> dict[JobId, str]:
+    """Return the running jobs that need a node whose store is full, each with that node's name.
+
+    A job needs its sink. A verified job also needs a second node on which to run.
+    """
+    hosts = [host for host in simulator.hosts.values() if host.node]
+    waiting = {}
+    for log in recorder.jobs.values():
+        view = None if log.ended_at else job_view(hosts, log.job, log.node)
+        if view is None or view.row.status is not JobStatus.RUNNING:
+            continue
+        spec = view.row.spec
+        cids = [cid for cid in (spec.model, spec.shards[0].input) if cid]
+        sizes = {cid: max(host.blobs.size(cid) or 0 for host in hosts) for cid in cids}
+        full = [host for host in hosts if not _has_room(host, sizes)]
+        lacks_workers = len(hosts) - len(full) < (1 if spec.verify == "none" else 2)
+        for host in full:
+            if lacks_workers or (host.id == view.sink and not _has_room(host, {})):
+                waiting[log.job] = host.name
+    return waiting
+
+
+def _has_room(host: Host, sizes: dict[Cid, int]) -> bool:
+    """Return whether these blobs and a tiny result fit beside what a node must keep."""
+    ledger = host.blobs.ledger
+    lacking = (size for cid, size in sizes.items() if not host.blobs.is_pinned(cid))
+    needed = sum(map(ledger.space_for, (1, *lacking)))
+    return not ledger.bytes_max or ledger.bytes_pinned + needed <= ledger.bytes_max
 
 
 class StuckJobs:

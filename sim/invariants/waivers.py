@@ -40,7 +40,7 @@ class Waiver(StrEnum):
     UNKNOWN_CHARGE = "unknown-charge"
     """A node may overestimate its charge, because it lost its last save or its clock jumped."""
     FULL_DISK = "full-disk"
-    """A standing job may still wait, because what its nodes must keep leaves them no room."""
+    """A job may still wait, because what its nodes must keep leaves them no room."""
     DAMAGED_BLOB = "damaged-blob"
     """A blob may be missing, or a job fail for want of it, because that very blob was damaged."""
     UNVERIFIED_RESULT = "unverified-result"

@@ -16,6 +16,7 @@ FINDINGS = {
     "job-from-a-wrong-date": "A job gets no guardian that takes it for expired.",
     "removal-lost-with-its-home": "Any guardian dismisses one that missed a removal.",
     "removed-job-back-at-its-home": "A job that all others have deleted may be stuck.",
+    "job-behind-a-full-disk": "A job may wait while published files fill a store.",
 }
 """The name of each stored scenario, and what it shows."""
 
