@@ -127,7 +127,7 @@ class JobSurvival:
         is_kept = not log.is_strict or log.durable_among > 0
         require(is_kept, "a strict submission is accepted only when it is durable", log.job)
         view = log.removal.view if log.removal else job_view(self._remaining, log.job, log.node)
-        if log.removal and log.removal.view.row.status is JobStatus.UNKNOWN:
+        if log.removal and log.removal.view.row.status in (JobStatus.UNKNOWN, JobStatus.RUNNING):
             return  # Its user has given it up without waiting for its true state.
         is_over = view is not None and view.row.status is not JobStatus.RUNNING
         if not is_over and waive(self._reached, Waiver.LOST_MAJORITY, not has_majority):

@@ -17,6 +17,7 @@ FINDINGS = {
     "removal-lost-with-its-home": "Any guardian dismisses one that missed a removal.",
     "removed-job-back-at-its-home": "A job that all others have deleted may be stuck.",
     "job-behind-a-full-disk": "A job may wait while published files fill a store.",
+    "unended-attempt-is-removed": "A removal ends the wait for an earlier attempt.",
 }
 """The name of each stored scenario, and what it shows."""
 
