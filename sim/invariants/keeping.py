@@ -42,6 +42,7 @@ from meshd.scheduler.standing.origin_rows import (
     CollectedResult,
     StandingRow,
 )
+from meshd.scheduler.standing.removals import PROCESSED_ROW
 from protocols.files import PublishedFile
 from protocols.types import SECOND, Cid, Duration, Instant, JobId
 from sim.engine.disk_loss import DiskLoss
@@ -122,6 +123,15 @@ class Holdings:
     """The size of each blob of each stored result, by the key of its row."""
     undated: set[str] = field(default_factory=set)
     """The keys of the rows that a backup has brought back, whose ages are unknown."""
+    processed: set[PublishedFile] = field(default_factory=set)
+    """The files whose removal a standing job has asked for. That job may have gone since."""
+
+    def note_processed(self, host: Host, step: Step) -> None:
+        for row in step.effects:
+            if type(row) is Persist and row.value is not None and row.key.startswith(PROCESSED_ROW):
+                file = self.files.get(FILE_ROW + row.key.removeprefix(PROCESSED_ROW))
+                if file is not None and _is_to_be_removed(host, file):
+                    self.processed.add(file)
 
     def set_result(self, host: Host, key: str, value: bytes) -> None:
         if key.startswith(RESULT_ROW):
@@ -146,6 +156,7 @@ class Holdings:
 
     def set_file(self, key: str, value: bytes | None) -> None:
         before = self.files.pop(key, None)
+        self.processed -= {before}
         self.files_bytes -= footprint(before.size) if before else 0
         if value is not None:
             file = self.files[key] = file_rows.decode(value)
@@ -181,6 +192,7 @@ class DataKeeping(Invariant):
                 self._user_jobs.add(job)
             case LetterPosted(letter=letter, lifetime_ns=lifetime_ns):
                 held.lifetimes[LETTER_ROW + letter] = lifetime_ns
+        held.note_processed(host, step)
         kept = [r for r in step.effects if type(r) is Persist and r.key.startswith(KEPT_ROWS)]
         results = {row.key: row.value for row in kept if row.key.startswith(RESULT_ROWS)}
         for key, value in results.items():
@@ -234,11 +246,9 @@ class DataKeeping(Invariant):
             return True
         if file.copy or host.blobs.size(file.cid) is None or file.cid in host.blobs.flipped:
             return True  # `JobSurvival` checks the outputs of jobs, and `StoreLimits` the blobs.
-        for duty in host.running.standing_member.view():
-            is_asked = duty.row.order.removes_files or duty.latest_order.removes_files
-            if is_asked and matches(duty.row.order.pattern, file.name):
-                self.reached["a standing job removed a file"] += 1
-                return True
+        if file in held.processed or _is_to_be_removed(host, file):
+            self.reached["a standing job removed a file"] += 1
+            return True
         retention = host.config.file_retention
         new_bytes = footprint(getattr(step.event, "size", 0))
         files = host.running.files
@@ -281,6 +291,15 @@ class DataKeeping(Invariant):
         )
         self.reached["a retention deleted a result"] += is_due
         return is_due
+
+
+def _is_to_be_removed(host: Host, file: PublishedFile) -> bool:
+    """Return whether a standing job that removes its files matches this one."""
+    return any(
+        matches(duty.row.order.pattern, file.name)
+        for duty in host.running.standing_member.view()
+        if duty.row.order.removes_files or duty.latest_order.removes_files
+    )
 
 
 def _may_drop_letter(held: Holdings, key: str, step: Step, now: Instant) -> bool:

@@ -18,6 +18,7 @@ FINDINGS = {
     "removed-job-back-at-its-home": "A job that all others have deleted may be stuck.",
     "job-behind-a-full-disk": "A job may wait while published files fill a store.",
     "unended-attempt-is-removed": "A removal ends the wait for an earlier attempt.",
+    "removal-outlives-its-standing-job": "A processed file goes after its job has.",
 }
 """The name of each stored scenario, and what it shows."""
 
