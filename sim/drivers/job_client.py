@@ -164,11 +164,13 @@ class JobClient:
         if any(waiting_followers(scheduler, log.job)):
             return
         # A restored origin may lack the record of an earlier attempt that its guardians have.
-        names = list(attempt_ids(log.job))[: attempt_number(latest)]
-        views = (scheduler.find(n) or job_view(world.hosts.values(), n, host.id) for n in names)
-        for view in filter(None, views):
-            nodes = (view.sink, *scheduler.replicator.members_of(view.job))
-            if attempt := world.recorder.jobs.get(world.recorder.job_key(view.job, host.id)):
+        for name in list(attempt_ids(log.job))[: attempt_number(latest)]:
+            attempt = world.recorder.jobs.get(world.recorder.job_key(name, host.id))
+            if attempt is None:
+                continue
+            attempt.is_removed = True
+            if view := scheduler.find(name) or job_view(world.hosts.values(), name, host.id):
+                nodes = (view.sink, *scheduler.replicator.members_of(name))
                 stores = [each.blobs for each in world.hosts.values()]
                 is_lost = any(each.is_lost(cid) for each in stores for cid in view.row.spec.cids)
                 attempt.removal = JobRemoval(world.now, host.incarnation, view, nodes, is_lost)

@@ -292,7 +292,7 @@ class OrphanedResults(Invariant):
         without_majority = survival.jobs_without_majority()
         for log in recorder.jobs.values():
             view = self._reported.get((log.job, log.node))
-            if view is not None and log.job in without_majority and log.removal is None:
+            if view is not None and log.job in without_majority and not log.is_removed:
                 survival.check_orphaned(log, view)
 
 

@@ -317,6 +317,8 @@ class JobLog:
     """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False
     """Whether a client has asked the job's coordinator to cancel it."""
+    is_removed: bool = False
+    """Whether a client has removed the job. `removal` is None if no running node had its record."""
     removal: JobRemoval | None = None
     sink: str = ""
     """Name of the node to which the job's results were to go when it was submitted."""

@@ -19,6 +19,7 @@ FINDINGS = {
     "job-behind-a-full-disk": "A job may wait while published files fill a store.",
     "unended-attempt-is-removed": "A removal ends the wait for an earlier attempt.",
     "removal-outlives-its-standing-job": "A processed file goes after its job has.",
+    "removal-of-an-unrecorded-attempt": "A removal takes every attempt's results.",
 }
 """The name of each stored scenario, and what it shows."""
 
