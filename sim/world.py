@@ -45,7 +45,6 @@ from meshd.core import (
     ServiceWanted,
     StandingLinkRequested,
     Started,
-    StatementAccepted,
     StopShard,
 )
 from meshd.core.roster import Roster, roster_of
@@ -396,10 +395,7 @@ class World(Simulator):
             for other in self._planned_neighbours(host, self.plan):
                 is_revoked = host.node is not None and host.node.trust.is_revoked(other.id)
                 if not is_revoked and other.name not in unknown:
-                    # The presence at launch lacks the features that the node has added since.
-                    own = other.node.router.directory.members.get(other.id) if other.node else None
-                    presence = own.presence if own else other.presence
-                    yield StatementAccepted(other.id, presence, self.now)
+                    yield other.introduction(host, self.now)
         if self.options.lattice is None:
             yield PlanLoaded(self.planners.plan_of(host) if self.planners else self.plan)
 

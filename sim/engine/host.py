@@ -10,7 +10,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from meshd.core import Event, FrameReceived, TimerFired
+from meshd.core import Event, FrameReceived, StatementAccepted, TimerFired
 from meshd.network.membership.membership import PRESENCE_TTL_NS
 from meshd.node.node import Node, NodeConfig
 from protocols.cipher import Cipher
@@ -216,6 +216,16 @@ class Host:
         """The node of a host that is known to be up."""
         assert self.node is not None
         return self.node
+
+    def introduction(self, to: Host, now: Instant) -> StatementAccepted:
+        """Return this host's presence with its true date, which suspicions name as its epoch."""
+        own, known = (
+            host.node.router.directory.members.get(self.id) if host.node else None
+            for host in (self, to)
+        )
+        if own is not None:  # The presence at launch lacks the features that it has added since.
+            return StatementAccepted(self.id, own.presence, own.issued_at)
+        return StatementAccepted(self.id, self.presence, known.issued_at if known else now)
 
     def local_time(self, now: Instant) -> Instant:
         """Return the time that the host's clock shows at the true time `now`."""

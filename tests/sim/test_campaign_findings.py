@@ -20,6 +20,7 @@ FINDINGS = {
     "unended-attempt-is-removed": "A removal ends the wait for an earlier attempt.",
     "removal-outlives-its-standing-job": "A processed file goes after its job has.",
     "removal-of-an-unrecorded-attempt": "A removal takes every attempt's results.",
+    "suspicion-after-a-restart": "Others heed the suspicions of a restarted node.",
 }
 """The name of each stored scenario, and what it shows."""
 
