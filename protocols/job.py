@@ -64,6 +64,9 @@ PREEMPTED = "preempted"
 STILL_FETCHING = "still-fetching"
 """The code with which a sink answers a repeated announcement of a result that is on its way."""
 
+SUPERSEDED = "attempt-superseded"
+"""The code with which a sink refuses a shard's listing, because it has that of a later attempt."""
+
 RESULTS_LOST = "results-lost"
 """The code with which a sink reports that it lacks results that it had confirmed."""
 

@@ -16,12 +16,14 @@ from collections import Counter
 
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
+from meshd.scheduler.jobs.attempts import next_attempt_id
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
+from protocols.job import SUPERSEDED
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import jobs_in, raft_state_in
 from sim.engine.host import Host
@@ -148,6 +150,7 @@ class JobSurvival:
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or has_failed_with_predecessor(view)
+            or (view.row.code == SUPERSEDED and next_attempt_id(view) in self._recorder.jobs)
             or waive(self._reached, Waiver.LOST_RESULTS, has_lost_outputs(view, self._remaining))
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)

@@ -335,6 +335,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "No other node keeps the second copy of a job's published outputs.",
             "Start another node of the same operator with release 0.5.0, or drop `publish_copies`.",
         ),
+        "attempt-superseded": (
+            "The job was retried while it still ran, and the retry has published its outputs.",
+            "Use the outputs of the retry. Retry any job that followed this attempt.",
+        ),
         "outputs-lost": (
             "A node was lost with published outputs of a job that was still running.",
             "Run `meshd job retry`, which makes them again. `publish_copies = 2` prevents this.",

@@ -21,6 +21,7 @@ FINDINGS = {
     "removal-outlives-its-standing-job": "A processed file goes after its job has.",
     "removal-of-an-unrecorded-attempt": "A removal takes every attempt's results.",
     "suspicion-after-a-restart": "Others heed the suspicions of a restarted node.",
+    "two-attempts-at-once": "An attempt publishes nothing after its retry has.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -20,6 +20,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from protocols import abilities
+from protocols.job import SUPERSEDED
 from protocols.types import Cid, Duration, Instant, NodeId
 
 STORE_FAILED = "store-failed"
@@ -78,13 +79,16 @@ class Setbacks:
         return self._apply(job, number, setback, message, now, wall_ns)
 
     def on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
-        """Wait for a sink that has no room for a result, or else run the shard again."""
+        """Wait for a full sink, give way to a later attempt, or else run the shard again."""
         holder = job.shards[number].holder
         if code in FULL:
             is_first = job.watches[number].setbacks.full is None
             setback = job.set_back(number, Setback(Cause.SINK_FULL, job.sink, code, now))
             job.announcements.put_off(number, setback.until)
             return [ReportJob(job.name, "delayed", number, job.sink, code)] if is_first else []
+        if code == SUPERSEDED:
+            job.fail(code)
+            return []
         if code == "blob-too-large" and job.split is None and holder is not None:
             sink = self._directory.name_of(job.sink)
             message = f"its result is larger than the store of {sink}; raise --blobs-max-mb there"

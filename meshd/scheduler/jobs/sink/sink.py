@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from itertools import takewhile
 
 import msgspec
 
@@ -24,6 +25,7 @@ from protocols.appended import shortened
 from protocols.bounds import DEADLINE_S_MAX
 from protocols.job import (
     RESULTS_LOST,
+    SUPERSEDED,
     URGENT_PRIORITY,
     ResultReady,
     ResultStored,
@@ -322,6 +324,9 @@ class Sink:
                 continue
             scheduler, ready = self._stop_expecting(key)
             home = ready.home or scheduler
+            if ready.is_listing and self._has_later_result(*key, home):
+                effects.append(self._unavailable(scheduler, ready, SUPERSEDED, now))
+                continue
             hops = sum(map(self._take_byte_hops, _cids(ready)))
             row = ResultRow(
                 ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
@@ -338,6 +343,15 @@ class Sink:
             effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))
             effects.append(self._stored(scheduler, ready, row, now))
         return effects
+
+    def _has_later_result(self, job: JobId, shard: int, home: NodeId) -> bool:
+        """Return whether a retry has delivered a shard, whose files no other run may replace.
+
+        Two attempts run at once if a user has retried a job whose state was unknown.
+        """
+        names = reversed([*attempt_ids(parse_id(job).first)])
+        later = (self.rows.get((name, shard)) for name in takewhile(job.__ne__, names))
+        return any(row is not None and row.scheduler == home for row in later)
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
         """Report every announced result that lacks this blob as unavailable."""
