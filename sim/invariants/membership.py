@@ -16,6 +16,8 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.network.forwarding.handshake import REFUSED
+from protocols.gossip import Records
+from protocols.record import read_head
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -69,7 +71,7 @@ class DetectorAccuracy(Invariant):
             if isinstance(effect, CloseLink):
                 self._ended(host, effect.link, effect.code, step.now)
             elif isinstance(effect, Note):
-                self._check_verdict(host, effect, step.now)
+                self._check_verdict(host, effect, step)
 
     def _note_event(self, host: Host, step: Step) -> None:
         match step.event:
@@ -119,7 +121,8 @@ class DetectorAccuracy(Invariant):
         self._down.add(host.id)
         self._ends.pop(host.id, None)
 
-    def _check_verdict(self, host: Host, note: Note, now: Instant) -> None:
+    def _check_verdict(self, host: Host, note: Note, step: Step) -> None:
+        now = step.now
         if note.code == "node-cleared":
             self.reached["a node was doubted and cleared"] += 1
         if note.code != "node-gone":
@@ -132,7 +135,7 @@ class DetectorAccuracy(Invariant):
         lately = now < stale_at or any(
             self._was_alone(end, stale_at, now - LATELY_NS) for end in (host.id, node)
         )
-        reachable = node in self._reachable_from(host, now, self._ends)
+        reachable = node in self._reachable_from(host, now, self._ends) and not _is_delayed(step)
         if (lately and not reachable) or self._is_excused(host, node):
             return
         require(
@@ -169,3 +172,11 @@ class DetectorAccuracy(Invariant):
                     found.add(there)
                     edge += [] if there in self._stations else [there]
         return found
+
+
+def _is_delayed(step: Step) -> bool:
+    """Return whether a node reads old gossip only now, so that newer news is queued behind it."""
+    if not isinstance(step.message, Records):
+        return False
+    dates = (read_head(record).issued_at for record in step.message.records)
+    return max(dates, default=step.now) < step.now - OLD_NS

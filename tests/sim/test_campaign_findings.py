@@ -22,6 +22,7 @@ FINDINGS = {
     "removal-of-an-unrecorded-attempt": "A removal takes every attempt's results.",
     "suspicion-after-a-restart": "Others heed the suspicions of a restarted node.",
     "two-attempts-at-once": "An attempt publishes nothing after its retry has.",
+    "verdict-from-a-delayed-frame": "A clogged link may bring an outdated verdict.",
 }
 """The name of each stored scenario, and what it shows."""
 
