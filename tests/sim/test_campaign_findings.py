@@ -23,6 +23,7 @@ FINDINGS = {
     "suspicion-after-a-restart": "Others heed the suspicions of a restarted node.",
     "two-attempts-at-once": "An attempt publishes nothing after its retry has.",
     "verdict-from-a-delayed-frame": "A clogged link may bring an outdated verdict.",
+    "second-holder-is-destroyed": "A shard moves to where it can have two copies.",
 }
 """The name of each stored scenario, and what it shows."""
 

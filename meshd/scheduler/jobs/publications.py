@@ -83,12 +83,15 @@ from protocols.files import (
 from protocols.job import AskKept, OutputsPublished, ShardsKept
 from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
-from protocols.types import HOUR, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, MINUTE, Cid, Instant, JobId, NodeId
 
 __all__ = ["PUBLICATION_ROW", "Publications", "publication_rows"]
 
 DOUBT_NS = 24 * HOUR
 """Time after a job's deadline at which files are kept, if no guardian has said whose they are."""
+
+GONE_HOLDER_NS = 2 * MINUTE
+"""Time for which a run waits for a second holder that is gone. Restarts take less time."""
 
 COPIES_MAX = 1_024
 """Maximum number of pages of files that a node copies at a time. More get "fetches-full"."""
@@ -357,10 +360,10 @@ class Publications(DeadlineReporter):
                     made.lost_sinks or None,
                 )
                 return [self._courier.send(made.second, request, now)]
-            if not made.refusals and (self._possible_holders() or self._is_cut_off(now)):
+            if not made.refusals and self._may_find_holder(made, now):
                 return []  # They are all out of reach. The coordinator will ask again.
             code = "no-second-holder"
-            unknown = "none of 0.5.0 is known that has the same operator"
+            unknown = "none of 0.5.0 is known that has the same operator, or all are gone"
             reasons = ", ".join(sorted({*made.refusals.values()})) or unknown
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
@@ -416,6 +419,18 @@ class Publications(DeadlineReporter):
         others = (node for node in directory.members if node != self._me)
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
+
+    def _may_find_holder(self, made: _Made, now: Instant) -> bool:
+        """Return whether a node for the second copy may yet come within reach.
+
+        If all stay gone while other operators' nodes are there, the shard should run on those.
+        """
+        router = self._router
+        is_early = now < made.made_at + router.pace.stretch(GONE_HOLDER_NS)
+        return self._is_cut_off(now) or any(
+            is_early or not self.census.is_lost(node, now) or router.is_intermittent(node, now)
+            for node in self._possible_holders()
+        )
 
     def _is_cut_off(self, now: Instant) -> bool:
         """Return whether this node knows others but reaches none, so that it hears of no joiner."""
