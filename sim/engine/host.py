@@ -206,6 +206,8 @@ class Host:
     woken_at: Instant = -1
     wakes: int = 0
     """The number of times that the node's timer has fired at the instant `woken_at`."""
+    has_lost_gossip: bool = False
+    """Whether a link has dropped a batch of statements that this host had sent."""
 
     def __post_init__(self) -> None:
         self.name = self.config.name

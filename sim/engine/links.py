@@ -200,6 +200,8 @@ class LinkLayer:
             self._schedule_arrival(link, side, frame, transmission)
         elif transmission == "outbox-full":
             self.close(self._host_at(link, side), CloseLink(link.id, transmission))
+        elif transmission != "contact-ended" and frame.startswith(b"\xa7records", 1):
+            self._host_at(link, side).has_lost_gossip = True
 
     def _enqueue(self, host: Host, link: Link, transmitter: Transmitter, effect: SendFrame) -> None:
         """Queue a frame until the transmitter is free, so that more urgent frames can

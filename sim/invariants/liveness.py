@@ -15,6 +15,7 @@ from meshd.core import Started
 from meshd.core.roster import Member
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
+from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.node import Node
@@ -29,7 +30,7 @@ from sim.engine.identity import modelled_verifier
 from sim.engine.random_streams import random_stream
 from sim.engine.simulator import Simulator
 from sim.invariants.bounds import check_running_sums
-from sim.invariants.invariant import require
+from sim.invariants.invariant import Violation, require
 from sim.invariants.leftovers import Leftovers
 from sim.invariants.letters import had_mail
 from sim.invariants.packets import count_packets
@@ -71,7 +72,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
         require(not is_down or is_lost, "every crashed node has restarted", host.name)
     check_versions_spread(simulator, living_hosts(simulator))
     if any(host.config.lattice for host in living_hosts(simulator)):
-        _neighbourhoods(simulator, _links(simulator, living_hosts(simulator)), reached)
+        _await_neighbourhoods(simulator, reached)
     else:
         graph = _await_link_states(simulator, reached)
         for names in _components(graph):
@@ -317,6 +318,19 @@ def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
         for host in hosts
     }
     return len(held) > 1
+
+
+def _await_neighbourhoods(simulator: Simulator, reached: Counter[str]) -> None:
+    """Check a lattice. No digest repairs its gossip, so a dropped frame needs the next renewal."""
+    graph = _links(simulator, living_hosts(simulator))
+    try:
+        _neighbourhoods(simulator, graph, reached)
+    except Violation:
+        if not any(host.has_lost_gossip for host in simulator.hosts.values()):
+            raise
+        reached["the check of a lattice waited for a renewal"] += 1
+        simulator.run_for(NEIGHBOURHOOD_TTL_NS // 2)
+        _neighbourhoods(simulator, _links(simulator, living_hosts(simulator)), reached)
 
 
 def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[str]) -> None:

@@ -24,6 +24,7 @@ FINDINGS = {
     "two-attempts-at-once": "An attempt publishes nothing after its retry has.",
     "verdict-from-a-delayed-frame": "A clogged link may bring an outdated verdict.",
     "second-holder-is-destroyed": "A shard moves to where it can have two copies.",
+    "presence-dropped-in-a-lattice": "A renewal makes up for a dropped frame.",
 }
 """The name of each stored scenario, and what it shows."""
 
