@@ -29,6 +29,7 @@ from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.node.node import Node
 from meshd.scheduler.jobs.attempts import attempt_number, first_id, next_attempt_id
 from meshd.scheduler.jobs.following import submitted_spec
+from meshd.scheduler.jobs.identity import JOB_EXISTS
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
@@ -239,7 +240,8 @@ class _JobClients:
             while cancels:
                 outcome: EntryType = "ok" if is_cancelled else "fail"
                 self._log.complete(cancels.pop(0), outcome, code="" if is_cancelled else "ended")
-            if view := host.node.scheduler.find(report.job):
+            # A submission whose id is taken is refused, which says nothing about the id's job.
+            if report.code != JOB_EXISTS and (view := host.node.scheduler.find(report.job)):
                 self._log.instant(host.name, self._state(view))
 
     def _accepted(self, host: Host, node: Node, attempt: JobId, invoked: Entry) -> None:

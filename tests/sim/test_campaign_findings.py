@@ -25,6 +25,7 @@ FINDINGS = {
     "verdict-from-a-delayed-frame": "A clogged link may bring an outdated verdict.",
     "second-holder-is-destroyed": "A shard moves to where it can have two copies.",
     "presence-dropped-in-a-lattice": "A renewal makes up for a dropped frame.",
+    "refused-retry-after-a-restore": "A refusal is no end of the running attempt.",
 }
 """The name of each stored scenario, and what it shows."""
 
