@@ -18,7 +18,7 @@ from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.attempts import next_attempt_id
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.job_ids import CHILD_MARK, parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
@@ -207,9 +207,7 @@ class JobSurvival:
 
     def _falsifiable(self, view: JobView) -> set[int]:
         """Return the shards of a job whose results a lying node may have falsified unnoticed."""
-        is_falsified = any(
-            parse_id(view.job).first == parse_id(job).first for job in self._recorder.falsified
-        )
+        is_falsified = any(is_run_of(job, view.job) for job in self._recorder.falsified)
         # `ReusedOutputs` checks that a reused result was made from the same inputs.
         is_falsified |= bool(view.row.spec.reuse and self._recorder.falsified)
         return _unchecked(view) if is_falsified else set()
@@ -297,6 +295,13 @@ class OrphanedResults(Invariant):
             view = self._reported.get((log.job, log.node))
             if view is not None and log.job in without_majority and not log.is_removed:
                 survival.check_orphaned(log, view)
+
+
+def is_run_of(name: JobId, job: JobId) -> bool:
+    """Return whether a name is that of any attempt at a job, or of a child of such an attempt."""
+    parent, is_child, _ = name.partition(CHILD_MARK)
+    own = parse_id(job)
+    return parse_id(parent).first == (own.stem if is_child else own.first)
 
 
 def _has_files(host: Host, job: JobId) -> bool:

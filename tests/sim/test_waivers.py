@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 import protocols
 from meshd.core import OwnerKind
+from meshd.scheduler.jobs.job_ids import child_id
 from meshd.scheduler.replication.raft import RaftNode
 from protocols.forward import Packet
 from protocols.guard import JobExists
@@ -26,6 +27,7 @@ from sim.fuzz.topologies import generate_topology
 from sim.invariants import liveness
 from sim.invariants.invariant import Violation
 from sim.invariants.stuck_jobs import StuckJobs
+from sim.invariants.survival import is_run_of
 from sim.invariants.waivers import Waiver, waivers_in
 from sim.world import World
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of
@@ -69,6 +71,14 @@ def test_a_job_without_a_majority_uses_a_waiver() -> None:
     world.destroy("a")
     world.destroy("b")
     assert waivers_after_recovery(world) == {Waiver.LOST_MAJORITY}
+
+
+def test_a_falsified_child_counts_only_for_its_own_parent() -> None:
+    job = JobId("job-3@0123abcd")
+    assert is_run_of(child_id(job, 7), job)
+    assert is_run_of(child_id(JobId(f"{job}~2"), 7), job)
+    assert not is_run_of(child_id(JobId("job-31"), 7), job)
+    assert not is_run_of(JobId("job-3@99999999"), job)
 
 
 def test_a_stuck_job_excuses_no_hold_of_another_job() -> None:
