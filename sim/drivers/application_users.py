@@ -77,6 +77,8 @@ class _Model:
     blob: bytes
     stages: int
     origin: _Disk
+    on: frozenset[str]
+    """The only nodes that may run the model. It is empty if any may."""
     stops: list[_Disk] = field(default_factory=list)
     """The disk of each node at which a client has stopped the model."""
 
@@ -140,7 +142,10 @@ class ApplicationUsers:
         living = self._living_serving()
         models = [self._facts_of(model, living) for model in self._models]
         latest = invariants.latest_by_name(models)
-        served = [name for name, model in latest.items() if invariants.is_owed(model)]
+        gone = world.destroyed | world.revoked | world.absent
+        homeless = {model.id for model in self._models if model.on and model.on <= gone}
+        owed = filter(invariants.is_owed, latest.values())
+        served = [model.name for model in owed if model.id not in homeless]
         requests = (
             request
             for request in self._requests
@@ -311,7 +316,9 @@ class ApplicationUsers:
         self._history.instant(host.name, StartModel(action.name, cid))
         number = controllers.groups.own()[-1].term.model
         origin = self._disk_of(host.name)
-        self._models.append(_Model(number, action.name, cid, blob, action.stages, origin))
+        self._models.append(
+            _Model(number, action.name, cid, blob, action.stages, origin, frozenset(action.on))
+        )
 
     def _stop(self, action: StopModel) -> None:
         nodes = [action.source] if action.source else self.controllers_of(action.name)

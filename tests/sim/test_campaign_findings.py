@@ -26,6 +26,7 @@ FINDINGS = {
     "second-holder-is-destroyed": "A shard moves to where it can have two copies.",
     "presence-dropped-in-a-lattice": "A renewal makes up for a dropped frame.",
     "refused-retry-after-a-restore": "A refusal is no end of the running attempt.",
+    "model-on-a-revoked-node": "A model without a node cannot answer.",
 }
 """The name of each stored scenario, and what it shows."""
 
