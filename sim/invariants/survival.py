@@ -61,7 +61,18 @@ class JobSurvival:
             return set()
         jobs = {job for loss in simulator.disk_faults for job in loss.jobs}
         jobs.update(job for host in simulator.hosts.values() for job in jobs_in(host.rows))
-        return {job for job in sorted(jobs) if not self._is_promised(job)}
+        unrecorded = self._abandoned() - jobs
+        return unrecorded | {job for job in sorted(jobs) if not self._is_promised(job)}
+
+    def _abandoned(self) -> set[JobId]:
+        """Return the jobs of the held shards that no remaining node could release."""
+        runners = (host.node.scheduler.runner for host in self._remaining if host.node)
+        return {
+            shard.offer.job
+            for runner in runners
+            for shard in runner.held.values()
+            if self._gone.issuperset((shard.scheduler, *shard.offer.guardians))
+        }
 
     def followers_of(self, stuck: set[JobId]) -> set[JobId]:
         """Return the running jobs that wait, directly or not, for one of these jobs to end."""

@@ -27,6 +27,7 @@ FINDINGS = {
     "presence-dropped-in-a-lattice": "A renewal makes up for a dropped frame.",
     "refused-retry-after-a-restore": "A refusal is no end of the running attempt.",
     "model-on-a-revoked-node": "A model without a node cannot answer.",
+    "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
 }
 """The name of each stored scenario, and what it shows."""
 
