@@ -40,6 +40,7 @@ from meshd.network.courier import Courier
 from meshd.network.files.listings import FileListings
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.outputs.census import OutputCensus
@@ -116,6 +117,8 @@ class _Made:
     lost_sinks: int = 0
     is_foreign: bool = False
     """Whether the job belongs to another operator than this node's."""
+    alone_since: Instant | None = None
+    """The steady time since which every possible second holder has been gone, or None."""
 
     def forget_second(self) -> None:
         self.second = None
@@ -360,10 +363,10 @@ class Publications(DeadlineReporter):
                     made.lost_sinks or None,
                 )
                 return [self._courier.send(made.second, request, now)]
-            if not made.refusals and self._may_find_holder(made, now):
-                return []  # They are all out of reach. The coordinator will ask again.
+            if not made.refusals and (self._possible_holders() or self._is_cut_off(now)):
+                return self._await_holder(made, shard.scheduler, now)
             code = "no-second-holder"
-            unknown = "none of 0.5.0 is known that has the same operator, or all are gone"
+            unknown = "none of 0.5.0 is known that has the same operator"
             reasons = ", ".join(sorted({*made.refusals.values()})) or unknown
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
@@ -420,17 +423,26 @@ class Publications(DeadlineReporter):
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
-    def _may_find_holder(self, made: _Made, now: Instant) -> bool:
-        """Return whether a node for the second copy may yet come within reach.
+    def _await_holder(self, made: _Made, leader: NodeId, now: Instant) -> list[Effect]:
+        """Wait for a second holder to come within reach. The coordinator will ask again.
 
-        If all stay gone while other operators' nodes are there, the shard should run on those.
+        If all stay gone while other operators' nodes are there, hand the shard back for those.
         """
+        assert made.lease is not None
         router = self._router
-        is_early = now < made.made_at + router.pace.stretch(GONE_HOLDER_NS)
-        return self._is_cut_off(now) or any(
-            is_early or not self.census.is_lost(node, now) or router.is_intermittent(node, now)
+        may_return = self._is_cut_off(now) or any(
+            not self.census.is_lost(node, now) or router.is_intermittent(node, now)
             for node in self._possible_holders()
         )
+        if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
+            made.alone_since = None
+            return []
+        steady = router.steady.read(now)
+        made.alone_since = made.alone_since or steady
+        if steady < made.alone_since + router.pace.stretch(GONE_HOLDER_NS):
+            return []
+        message = "every node that could keep a second copy of its outputs is gone"
+        return [self._reply(leader, OutputsPublished(*made.lease, HOLDER_GONE, message), now)]
 
     def _is_cut_off(self, now: Instant) -> bool:
         """Return whether this node knows others but reaches none, so that it hears of no joiner."""

@@ -100,6 +100,8 @@ class Setbacks:
         """Return the cause of a failed run that has met no damaged blob."""
         if code in FULL:
             return Cause.STORE_FAILED if code == STORE_FAILED else Cause.HOLDER_FULL
+        if code == HOLDER_GONE and job.shards[number].phase is Phase.FINISHED:
+            return Cause.RETURNED  # Its outputs have no node for their second copy.
         if self._is_caused_by_passed_files(job, number, code, message):
             return Cause.FILES_UNFETCHED
         if code in INPUT_ERRORS and job.spec_of(number).takes:
