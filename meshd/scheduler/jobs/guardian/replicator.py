@@ -284,7 +284,7 @@ class JobReplicator:
         full_size = job.row.spec.guardians or REPLICAS
         needs = GuardianNeeds.from_row(job.row)
         # Guardians know only the date of the deadline, which a jump of the clock may have passed.
-        is_wanted = full_size > 1 and now < job.row.deadline
+        is_wanted = full_size > 1 and self._router.steady.earliest(now) < job.row.deadline
         others = self._candidates(needs, (), job.deadline, now) if is_wanted else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(full_size, len(others) + 1 - len(others) % 2)
