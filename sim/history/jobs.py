@@ -197,7 +197,8 @@ class _Job:
                 yield from self._results_at_sink(submit, read)
 
     def _may_wait(self, submit: Operation[StartJob], waive: Waive) -> bool:
-        is_full = bool(self.operations.struck(["full-store"]))
+        is_running = any(read.final and read.value.status == "running" for read in self.reads)
+        is_full = is_running and bool(self.operations.struck(["full-store"]))
         return waive("lost-majority", self._is_held_up(submit)) or waive("full-disk", is_full)
 
     def _is_held_up(self, submit: Operation[StartJob]) -> bool:

@@ -71,25 +71,17 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
         is_lost = host.name in simulator.destroyed
         require(not is_down or is_lost, "every crashed node has restarted", host.name)
     check_versions_spread(simulator, living_hosts(simulator))
-    if any(host.config.lattice for host in living_hosts(simulator)):
-        _await_neighbourhoods(simulator, reached)
-    else:
-        graph = _await_link_states(simulator, reached)
-        for names in _components(graph):
-            _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
-            for name in names:
-                _routes(simulator, graph, name, names)
-                node = simulator.host(name).running
-                linked = filter(node.neighbours.ready_link, node.membership.missing)
-                require(not any(linked), "no linked neighbour is still missed", name)
+    is_lattice = any(host.config.lattice for host in living_hosts(simulator))
+    if not is_lattice:
+        _check_whole_mesh(simulator, reached)
     survival = JobSurvival(simulator, recorder, reached)
     without_majority = survival.jobs_without_majority()
     without_majority |= survival.followers_of(without_majority)
     without_room = set(jobs_awaiting_room(simulator, recorder))
     for log in recorder.jobs.values():
-        lacks_room = waive(reached, Waiver.FULL_DISK, log.job in without_room)
-        if log.reports["accepted"] and not lacks_room:
-            survival.check(log, has_majority=log.job not in without_majority)
+        if log.reports["accepted"]:
+            has_majority = log.job not in without_majority
+            survival.check(log, has_majority=has_majority, has_room=log.job not in without_room)
     waiver = Waiver.LOST_MAJORITY if without_majority else Waiver.FULL_DISK
     leftovers = Leftovers(simulator, reached, without_majority | without_room, waiver)
     for host in living_hosts(simulator):
@@ -101,6 +93,20 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
     for name, letter in recorder.letters.items():
         if name in recorder.kept_letters:
             _delivered(simulator, reached, name, letter)
+    if is_lattice:  # This comes last, so that its wait gives the work no more time.
+        _await_neighbourhoods(simulator, reached)
+
+
+def _check_whole_mesh(simulator: Simulator, reached: Counter[str]) -> None:
+    """Check the links, members and routes of a mesh in which every node knows all others."""
+    graph = _await_link_states(simulator, reached)
+    for names in _components(graph):
+        _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
+        for name in names:
+            _routes(simulator, graph, name, names)
+            node = simulator.host(name).running
+            linked = filter(node.neighbours.ready_link, node.membership.missing)
+            require(not any(linked), "no linked neighbour is still missed", name)
 
 
 def living_hosts(simulator: Simulator) -> list[Host]:

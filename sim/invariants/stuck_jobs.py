@@ -58,11 +58,13 @@ def jobs_awaiting_room(simulator: Simulator, recorder: OutcomeRecorder) -> dict[
 
 
 def _has_room(host: Host, sizes: dict[Cid, int]) -> bool:
-    """Return whether these blobs and a tiny result fit beside what a node must keep."""
+    """Return whether these blobs and a tiny result fit beside what a node keeps for its users."""
     ledger = host.blobs.ledger
-    lacking = (size for cid, size in sizes.items() if not host.blobs.is_pinned(cid))
-    needed = sum(map(ledger.space_for, (1, *lacking)))
-    return not ledger.bytes_max or ledger.bytes_pinned + needed <= ledger.bytes_max
+    owners = host.running.blobs.holds.owners
+    kept = (cid for cid, kinds in owners.items() if kinds.keys() - set(WORKING_KINDS))
+    stored = {cid: size for cid in kept if (size := host.blobs.size(cid))}
+    needed = sum(map(ledger.space_for, (1, *(stored | sizes).values())))
+    return not ledger.bytes_max or needed <= ledger.bytes_max
 
 
 class StuckJobs:

@@ -16,13 +16,14 @@ from collections import Counter
 
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
-from meshd.scheduler.jobs.attempts import next_attempt_id
+from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.job_ids import CHILD_MARK, parse_id
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
+from protocols.children import CHILD_MARK
 from protocols.job import SUPERSEDED
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import jobs_in, raft_state_in
@@ -89,10 +90,8 @@ class JobSurvival:
     def _is_promised(self, job: JobId) -> bool:
         lost = self._lost_states(job)
         logs = [log for log in self._recorder.jobs.values() if log.job == job]
-        losses = self._simulator.disk_faults
-        rolled_back = {loss.node for loss in losses if job in loss.stale_jobs - loss.jobs}
-        if any(log.removal and log.node in rolled_back for log in logs):
-            return False  # It is back at its home, but its other guardians have deleted it.
+        if any(map(self._is_back_alone, logs)):
+            return False
         if any(2 * len(lost) < log.durable_among for log in logs):
             return True
         intact = [
@@ -121,6 +120,13 @@ class JobSurvival:
         has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
         return has_files and newest.is_majority({host.id for host in voters})
 
+    def _is_back_alone(self, log: JobLog) -> bool:
+        """Return whether a backup has brought back a job that its other guardians have deleted."""
+        losses = (loss for loss in self._simulator.disk_faults if loss.node == log.node)
+        is_back = any(log.job in loss.stale_jobs - loss.jobs for loss in losses)
+        others = (host.node for host in self._remaining if host.node and host.id != log.node)
+        return log.is_removed and is_back and not any(n.scheduler.find(log.job) for n in others)
+
     def _lost_states(self, job: JobId) -> dict[NodeId, StateVersion]:
         """Return the newest Raft state of a job that each node has lost, or taken out of reach."""
         lost: dict[NodeId, StateVersion] = {}
@@ -135,15 +141,17 @@ class JobSurvival:
 
     # --- outcomes -------------------------------------------------------------------------------
 
-    def check(self, log: JobLog, *, has_majority: bool) -> None:
+    def check(self, log: JobLog, *, has_majority: bool, has_room: bool = True) -> None:
         """Check that an accepted job has ended as it should, and that its results are correct."""
         is_kept = not log.is_strict or log.durable_among > 0
         require(is_kept, "a strict submission is accepted only when it is durable", log.job)
         view = log.removal.view if log.removal else job_view(self._remaining, log.job, log.node)
-        if log.removal and log.removal.view.row.status in (JobStatus.UNKNOWN, JobStatus.RUNNING):
+        if log.removal and self._was_unknown(log.removal.view, log):
             return  # Its user has given it up without waiting for its true state.
         is_over = view is not None and view.row.status is not JobStatus.RUNNING
         if not is_over and waive(self._reached, Waiver.LOST_MAJORITY, not has_majority):
+            return
+        if waive(self._reached, Waiver.FULL_DISK, not has_room):
             return
         require(view is not None, "no accepted job is lost", log.job)
         assert view is not None
@@ -161,7 +169,7 @@ class JobSurvival:
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or has_failed_with_predecessor(view)
-            or (view.row.code == SUPERSEDED and next_attempt_id(view) in self._recorder.jobs)
+            or (view.row.code == SUPERSEDED and self._has_retry_delivered(view))
             or waive(self._reached, Waiver.LOST_RESULTS, has_lost_outputs(view, self._remaining))
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
@@ -191,6 +199,18 @@ class JobSurvival:
         stored = sink.node.scheduler.sink.results_of(first)
         for shard in filter(stored.__contains__, reported.result_shards):
             self._check_stored(reported, shard, outputs[shard], shard in unchecked)
+
+    def _was_unknown(self, view: JobView, log: JobLog) -> bool:
+        """Return whether a job's home could not tell its state, even if others still ran it."""
+        is_forgetful = any(loss.node == log.node for loss in self._simulator.disk_faults)
+        status = view.row.status
+        return status is JobStatus.UNKNOWN or (status is JobStatus.RUNNING and is_forgetful)
+
+    def _has_retry_delivered(self, view: JobView) -> bool:
+        later = list(attempt_ids(first_id(view)))[attempt_number(view) :]
+        return any(
+            log.job in later and log.reports["stored"] for log in self._recorder.jobs.values()
+        )
 
     def _has_lost_maker(self, view: JobView) -> bool:
         """Return whether a job has all its listings, but has lost every holder of some output."""
