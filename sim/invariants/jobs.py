@@ -23,6 +23,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.holder.shard_runner import Lease
+from meshd.scheduler.jobs.identity import JOB_EXISTS
 from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
@@ -183,6 +184,9 @@ class LeaseSafety(Invariant):
             seen.pop(name, None)
         for name, job in step.work.jobs.items():
             if job.row.is_restored:  # This is no final status: the guardians' record replaces it.
+                continue
+            if job.row.code == JOB_EXISTS:  # It was refused, and the id's own job may replace it.
+                seen.pop(name, None)
                 continue
             if job.split is not None:  # `ChildResults` checks it
                 self.reached["a job was split into child jobs"] += bool(job.split.children)

@@ -28,6 +28,7 @@ FINDINGS = {
     "refused-retry-after-a-restore": "A refusal is no end of the running attempt.",
     "model-on-a-revoked-node": "A model without a node cannot answer.",
     "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
+    "refused-retry-gives-way": "A refused retry has no final status to keep.",
 }
 """The name of each stored scenario, and what it shows."""
 
