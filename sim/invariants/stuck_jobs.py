@@ -60,11 +60,13 @@ def jobs_awaiting_room(simulator: Simulator, recorder: OutcomeRecorder) -> dict[
 def _has_room(host: Host, sizes: dict[Cid, int]) -> bool:
     """Return whether these blobs and a tiny result fit beside what a node keeps for its users."""
     ledger = host.blobs.ledger
+    if not ledger.bytes_max:
+        return True
     owners = host.running.blobs.holds.owners
     kept = (cid for cid, kinds in owners.items() if kinds.keys() - set(WORKING_KINDS))
     stored = {cid: size for cid in kept if (size := host.blobs.size(cid))}
     needed = sum(map(ledger.space_for, (1, *(stored | sizes).values())))
-    return not ledger.bytes_max or needed <= ledger.bytes_max
+    return needed <= ledger.bytes_max
 
 
 class StuckJobs:

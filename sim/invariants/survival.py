@@ -16,7 +16,7 @@ from collections import Counter
 
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
-from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, first_id
+from meshd.scheduler.jobs.attempts import later_attempt_ids
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
@@ -207,7 +207,7 @@ class JobSurvival:
         return status is JobStatus.UNKNOWN or (status is JobStatus.RUNNING and is_forgetful)
 
     def _has_retry_delivered(self, view: JobView) -> bool:
-        later = list(attempt_ids(first_id(view)))[attempt_number(view) :]
+        later = later_attempt_ids(view)
         return any(
             log.job in later and log.reports["stored"] for log in self._recorder.jobs.values()
         )

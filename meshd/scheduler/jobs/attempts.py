@@ -51,9 +51,14 @@ def attempt_number(view: JobView) -> int:
     return numbers.get(view.job, ATTEMPTS_MAX)
 
 
+def later_attempt_ids(view: JobView) -> list[JobId]:
+    """Return the ids of all possible attempts after `view`, in order."""
+    return list(attempt_ids(first_id(view)))[attempt_number(view) :]
+
+
 def next_attempt_id(view: JobView) -> JobId | None:
     """Return the id of the attempt that follows `view`, or None after `ATTEMPTS_MAX` attempts."""
-    later = list(attempt_ids(first_id(view)))[attempt_number(view) :]
+    later = later_attempt_ids(view)
     return later[0] if later else None
 
 
