@@ -453,7 +453,8 @@ class Router(ABC):
         site = directory.site(node)
         if self.plan is None or site is None or not (self._vacated_sites or directory.verdicts):
             return False
-        has_lost_one = False
+        peers = self.peers_of(node, now)  # These include the far ends of standing links.
+        has_lost_one = bool(peers) and all(map(directory.is_gone, peers))
         for contact in self.plan.contacts_of(site).ending_after(now):
             peer = directory.node_at(contact.peer)
             if peer is not None and not directory.is_gone(peer):

@@ -29,6 +29,7 @@ FINDINGS = {
     "model-on-a-revoked-node": "A model without a node cannot answer.",
     "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
     "refused-retry-gives-way": "A refused retry has no final status to keep.",
+    "sink-cabled-to-a-destroyed-neighbour": "the coordinator replaces the sink",
 }
 """The name of each stored scenario, and what it shows."""
 
