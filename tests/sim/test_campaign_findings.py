@@ -30,6 +30,7 @@ FINDINGS = {
     "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
     "refused-retry-gives-way": "A refused retry has no final status to keep.",
     "sink-cabled-to-a-destroyed-neighbour": "the coordinator replaces the sink",
+    "shard-of-a-job-removed-at-its-last-guardian": "the guardian releases the shard",
 }
 """The name of each stored scenario, and what it shows."""
 

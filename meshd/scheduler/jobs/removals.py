@@ -122,6 +122,7 @@ class JobRemovals:
         self.publishers: dict[JobId, JobView] = {}
         """The final records of removed jobs with `publish`, for the nodes that are in doubt."""
         replicator.answer_if_removed = self._answer_guardian
+        replicator.was_record_removed = self._was_record_removed
 
     def awaited(self, job: Removable) -> list[NodeId]:
         """Return the nodes that have not confirmed the removal of a job or of a folder yet."""
@@ -134,6 +135,10 @@ class JobRemovals:
     def was_removed(self, job: JobId, home: NodeId) -> bool:
         """Return whether an attempt at a job from this home has been removed recently."""
         return job in self._recent and self._recent[job].home == home
+
+    def _was_record_removed(self, job: JobId) -> bool:
+        """Return whether this node has recently removed an attempt's record, not just results."""
+        return job in self._recent and self._recent[job].deadline is not None
 
     def is_late(self, job: JobId, home: NodeId, now: Instant) -> bool:
         """Return whether the announcement of a result is a straggler of a removed job."""

@@ -472,6 +472,8 @@ class LeaseGrants:
                 return []  # One redirect covers all of the node's leases for this job.
             self._redirected = (now, node, claim.job)
             return [self.messenger.send(node, NotLeader(claim.job, leaders), now)]
+        elif job is None and self._replicator.was_record_removed(claim.job):
+            code = JOB_ENDED  # A holder believes "unknown-job" only from its own coordinator.
         elif job is not None and code in ("stale-epoch", "not-the-holder"):
             row = job.shards[claim.shard]
             shard = claim.shard

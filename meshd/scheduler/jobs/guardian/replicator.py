@@ -191,6 +191,7 @@ class JobReplicator:
         self.departed = DepartedJobs()
         self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
         self.answer_if_removed = lambda source, message, now: None
+        self.was_record_removed: Callable[[JobId], bool] = lambda job: False
 
     # --- queries --------------------------------------------------------------------------------
 
