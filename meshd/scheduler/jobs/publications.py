@@ -123,6 +123,7 @@ class _Made:
     def forget_second(self) -> None:
         self.second = None
         self.copied_pages = 0
+        self.alone_since = None
 
 
 @dataclass(slots=True)
