@@ -142,7 +142,7 @@ class ApplicationUsers:
         living = self._living_serving()
         models = [self._facts_of(model, living) for model in self._models]
         latest = invariants.latest_by_name(models)
-        gone = world.destroyed | world.revoked | world.absent
+        gone = world.gone_names()
         homeless = {model.id for model in self._models if model.on and model.on <= gone}
         owed = filter(invariants.is_owed, latest.values())
         served = [model.name for model in owed if model.id not in homeless]

@@ -209,6 +209,10 @@ class Simulator(ABC):
     def host(self, name: str) -> Host:
         return self.hosts[name]
 
+    def gone_names(self) -> set[str]:
+        """Return the names of the hosts that are destroyed, revoked or absent from the sky."""
+        return self.destroyed | self.revoked | self.absent
+
     def host_of(self, node: NodeId) -> Host | None:
         """Return the host of the node with this id, or None if there is none."""
         return self._hosts_by_id.get(node)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from meshd.network.forwarding.echo import PONG_PORT
 from meshd.network.forwarding.forwarder import REPORT_PORT
@@ -34,20 +34,17 @@ class Leftovers:
     know that the loss is permanent.
 
     Args:
-        jobs: The jobs that may be stuck, for want of a majority of their guardians or of room.
-        waiver: The waiver under which their leftovers are counted.
+        jobs: The jobs that may be stuck, by the waiver that excuses their leftovers.
     """
 
     def __init__(
-        self, simulator: Simulator, reached: Counter[str], jobs: set[JobId], waiver: Waiver
+        self, simulator: Simulator, reached: Counter[str], jobs: dict[Waiver, set[JobId]]
     ) -> None:
         self._simulator = simulator
         self._reached = reached
-        self._jobs = jobs
-        self._waiver = waiver
-        self._stuck = StuckJobs(simulator, jobs)
-        gone = simulator.destroyed | simulator.revoked | simulator.absent
-        self._gone = {simulator.hosts[name].id for name in gone}
+        self._stuck = StuckJobs(simulator, set().union(*jobs.values()))
+        self._stuck_by_waiver = {waiver: StuckJobs(simulator, ids) for waiver, ids in jobs.items()}
+        self._gone = {simulator.hosts[name].id for name in simulator.gone_names()}
 
     def check(self, host: Host) -> None:
         node = host.running
@@ -79,8 +76,19 @@ class Leftovers:
     def _is_for_stuck_job(self, packet: Packet) -> bool:
         """Return whether a packet is sent for a job that may be stuck."""
         is_alive = self._simulator.now <= packet.expires_at + EXPIRY_SLACK_NS
-        is_excused = is_alive and self._stuck.owns_packet(packet)
-        return waive(self._reached, self._waiver, is_excused)
+        return is_alive and self._excuse(lambda stuck: stuck.owns_packet(packet))
+
+    def _excuse(self, owns: Callable[[StuckJobs], bool]) -> bool:
+        """Return whether stuck jobs own a leftover, and count the waivers of those that do."""
+        if not owns(self._stuck):
+            return False
+        waivers = [waiver for waiver, stuck in self._stuck_by_waiver.items() if owns(stuck)]
+        for waiver in waivers or self._stuck_by_waiver:  # One parcel may serve jobs of each kind.
+            waive(self._reached, waiver)
+        return True
+
+    def _is_held_by_stuck_job(self, node: Node, cid: Cid) -> bool:
+        return self._excuse(lambda stuck: stuck.count_holds(node, cid) > 0)
 
     def _check_letters(self, host: Host, node: Node) -> None:
         letters = [
@@ -100,8 +108,7 @@ class Leftovers:
 
     def _check_work(self, host: Host, node: Node) -> None:
         for fetch in node.blobs.view():
-            is_stuck = self._stuck.count_holds(node, fetch.cid) > 0
-            is_fine = waive(self._reached, self._waiver, is_stuck)
+            is_fine = self._is_held_by_stuck_job(node, fetch.cid)
             require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
         going = [service.name for service in node.services.view() if not service.row.stopped]
@@ -120,11 +127,11 @@ class Leftovers:
             is_counted = count == wanted[cid] or cid in host.model_blobs
             # The nodes of a job that cannot end keep its blobs until it expires.
             is_stuck = count == wanted[cid] + self._stuck.count_holds(node, cid)
-            is_fine = is_counted or waive(self._reached, self._waiver, is_stuck)
+            is_fine = is_counted or (is_stuck and self._is_held_by_stuck_job(node, cid))
             require(is_fine, "a blob's pin count matches its references", host.name, cid, count)
 
     def _is_stuck(self, job: JobId) -> bool:
-        return waive(self._reached, self._waiver, job in self._jobs)
+        return self._excuse(lambda stuck: job in stuck.jobs)
 
     @staticmethod
     def _require_none(items: Sequence[object], invariant: str, host: Host) -> None:

@@ -82,8 +82,8 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
         if log.reports["accepted"]:
             has_majority = log.job not in without_majority
             survival.check(log, has_majority=has_majority, has_room=log.job not in without_room)
-    waiver = Waiver.LOST_MAJORITY if without_majority else Waiver.FULL_DISK
-    leftovers = Leftovers(simulator, reached, without_majority | without_room, waiver)
+    stuck = {Waiver.LOST_MAJORITY: without_majority, Waiver.FULL_DISK: without_room}
+    leftovers = Leftovers(simulator, reached, stuck)
     for host in living_hosts(simulator):
         leftovers.check(host)
         check_running_sums(host)

@@ -74,18 +74,18 @@ class StuckJobs:
 
     def __init__(self, simulator: Simulator, jobs: set[JobId]) -> None:
         self._simulator = simulator
-        self._jobs = jobs
+        self.jobs = jobs
 
     def count_holds(self, node: Node, cid: Cid) -> int:
         """Return the number of a blob's owners at a node that work for one of the jobs."""
         keys = (key for kind in WORKING_KINDS for key in node.blobs.holds.keys(kind, cid))
         names = (key[0] if isinstance(key, tuple) else key for key in keys)
-        return sum(name.partition("/")[0] in self._jobs for name in names)
+        return sum(name.partition("/")[0] in self.jobs for name in names)
 
     def owns_packet(self, packet: Packet) -> bool:
         """Return whether all that a packet carries is sent for one of the jobs."""
         source = self._simulator.host_of(packet.source)
-        if source is None or not self._jobs:
+        if source is None or not self.jobs:
             return False
         hosts = (source, self._simulator.host_of(packet.destination))
         ends = [host.node for host in hosts if host and host.node]
@@ -99,8 +99,8 @@ class StuckJobs:
             held = ((node, cid) for node in ends for cid in node.blobs.holds.owners)
             return any(_names(payload, cid) and self.count_holds(node, cid) for node, cid in held)
         if _is_shared_by_jobs(port, payload):
-            return any(not self._jobs.isdisjoint(node.scheduler.replicator.live) for node in ends)
-        return any(_names(payload, job) for job in self._jobs)
+            return any(not self.jobs.isdisjoint(node.scheduler.replicator.live) for node in ends)
+        return any(_names(payload, job) for job in self.jobs)
 
 
 def _names(payload: bytes, name: str) -> bool:

@@ -51,7 +51,7 @@ class JobSurvival:
         self._simulator = simulator
         self._recorder = recorder
         self._reached = reached
-        gone = simulator.destroyed | simulator.revoked | simulator.absent
+        gone = simulator.gone_names()
         self._gone = {simulator.hosts[name].id for name in gone}
         self._remaining = [host for host in simulator.hosts.values() if host.id not in self._gone]
 
