@@ -31,6 +31,7 @@ FINDINGS = {
     "refused-retry-gives-way": "A refused retry has no final status to keep.",
     "sink-cabled-to-a-destroyed-neighbour": "the coordinator replaces the sink",
     "shard-of-a-job-removed-at-its-last-guardian": "the guardian releases the shard",
+    "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -652,6 +652,8 @@ class Gossip:
         body = entry.statement.body
         wait_ns = self._pacing.delay_for(author, body)
         is_beacon = isinstance(body, Beacon)
+        # An announcement carries only the number, so nobody would ask for the winner of a conflict.
+        is_rival = not is_beacon and self._table.sequence(entry.tag) == entry.statement.sequence
         self._table.put(entry)
         if not isinstance(body, self._scope.kinds):
             self._digests.on_change(now)
@@ -659,7 +661,7 @@ class Gossip:
             self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
-        if give := isinstance(body, self._scope.kinds) or author == self._me:
+        if give := isinstance(body, self._scope.kinds) or author == self._me or is_rival:
             wait_ns = self._local_health.scale_wait(
                 min(wait_ns, FLUSH_NS), BEACON_WAIT_MAX_NS * is_beacon
             )
