@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import UNSET
 
 from meshd.base.names import did_you_mean
-from meshd.core import JobCancelled, JobForgotten, JobInspected, JobRetried
+from meshd.core import JobCancelled, JobForgotten, JobInspected, JobRetried, JobSubmitted
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, attempt_number, next_attempt_id
 from meshd.scheduler.jobs.predecessors import waiting_followers
 from meshd.scheduler.jobs.states import JobStatus, JobView
@@ -155,6 +155,11 @@ class JobClient:
         world = self._world
         log = world.recorder.jobs[self._key_of(action.job)]
         host = world.host(world.name_of(log.node))
+        queued = host.backlog.waiting if host.backlog else ()
+        if any(isinstance(each, JobSubmitted | JobRetried) for each in queued):
+            # As in a daemon, the request waits, because a queued job may need this one.
+            world.schedule(world.now + SECOND, self._remove, (action,))
+            return
         latest = _latest_attempt(host, log)
         if latest is None or latest.row.status is JobStatus.RUNNING:
             return

@@ -32,6 +32,7 @@ FINDINGS = {
     "sink-cabled-to-a-destroyed-neighbour": "the coordinator replaces the sink",
     "shard-of-a-job-removed-at-its-last-guardian": "the guardian releases the shard",
     "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
+    "removal-queued-behind-a-follower": "the predecessor is not removed",
 }
 """The name of each stored scenario, and what it shows."""
 

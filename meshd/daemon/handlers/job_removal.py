@@ -45,6 +45,7 @@ class JobRemovalApi:
                 belongs to a service or a standing job, or "not-leading" if another node must
                 remove it. The code is "other-operator" if the job is not this operator's.
         """
+        await self._context.driver.wait_for_submissions()  # One of them may need this job.
         # Without a job's record, its user is unknown.
         is_owner = current_principal.get().is_owner
         if request.outputs and is_owner and self._scheduler.removals.unrecorded_outputs(JobId(job)):
@@ -88,6 +89,7 @@ class JobRemovalApi:
     ) -> RemovedJob:
         """Remove a job and the outputs in its folder, unless a running job reads them."""
         context = self._context
+        await context.driver.wait_for_submissions()
         if error := self._refusal(job, force=force):  # It may have been retried meanwhile.
             raise error
         if error := readers_refusal(context, job):
@@ -155,6 +157,7 @@ class JobRemovalApi:
         removed: dict[JobId, RemovedJob] = {}
         results: dict[JobId, list[ResultRow]] = {}
         for job in jobs:
+            await driver.wait_for_submissions()
             if self._refusal(job, force=force):  # Any job may have been retried meanwhile.
                 continue
             rows = results[job] = removals.results(job)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
+from meshd.core import JobSubmitted
 from meshd.scheduler.jobs.predecessors import Predecessors
 from tests.daemon import operator_meshes
 from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of
@@ -60,6 +62,28 @@ async def after_first(group) -> tuple[SharedDaemon, str]:
 
 async def remove_outputs(shared: SharedDaemon, token: str, job: str) -> str:
     return code_of(await shared.ask(token, "POST", f"/jobs/{job}/remove", {"outputs": True}))
+
+
+@pytest.mark.parametrize("outputs", [False, True])
+async def test_a_removal_heeds_a_follower_that_is_still_queued(
+    fast_group, monkeypatch, outputs
+) -> None:
+    monkeypatch.setattr(Predecessors, "_read_more", lambda *_: [])
+    shared, token = await after_first(fast_group)
+    driver = shared.daemon.driver
+    body = await shared.body("jobs", "next", **AFTER)
+
+    async def resume_later() -> None:
+        await trio.sleep(0.3)
+        driver.set_paused(still=False)
+
+    driver.set_paused(still=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(shared.ask, token, "POST", "/jobs", body)
+        await until(lambda: any(isinstance(event, JobSubmitted) for event in driver._inbox))
+        nursery.start_soon(resume_later)
+        answer = await shared.ask(token, "POST", "/jobs/first/remove", {"outputs": outputs})
+    assert code_of(answer) == "job-in-use"
 
 
 async def test_outputs_cannot_be_removed_under_a_running_job(fast_group) -> None:
