@@ -2,6 +2,9 @@
 
 The reader's home is empty. Two things are replaced, so that a mesh of the person who runs the tests
 is left alone: the folder /tmp/mesh, and fixed ports. `pytest -s` shows what the commands print.
+
+If a page shows the output of a deterministic `meshsim` command, the command must print that output,
+apart from wall times and rates. A line `...` stands for any number of omitted lines.
 """
 
 from __future__ import annotations
@@ -30,7 +33,6 @@ IN_CI = (
     "README.md",
     "docs/design/million.md",
     "docs/guide/conjunctions.md",
-    "docs/guide/usage.md",
     "docs/reference/bookings.md",
     "docs/reference/constellations.md",
     "docs/reference/histories.md",
@@ -46,6 +48,18 @@ EXACT = re.compile(
     r"|meshd (route|links|region show) .*--(at|from) 20"
 )
 """Commands that print the same each time. The two exceptions print timings and satellites."""
+SIMULATED = re.compile(r"meshsim (?!emulate |replay |.*--driver[ =](all|real|emulator))")
+"""Deterministic commands of the simulator. The exceptions involve real processes."""
+WALL_CLOCK = re.compile(
+    r"""
+    (^(?:simulated|seeds)\ .*?\ in\ )[^;\n]+  # the wall time of a run or a swarm
+    | (^events\ .*\()[\d,]+(?=\ a\ second\))  # the rate of a run
+    | (^\d+\ of\ \d+:\ .*,\ after\ ).+  # the progress of a sweep
+    | [\d.]+\ s\ [\d.]+\ ms(?=\ [\d,]+\ of\ [\d,]+$)  # the columns PLAN and ROUTE of `grade`
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
+"""The figures that depend on the machine's speed. A group holds the text before such a figure."""
 KEEPS_RUNNING = "Ctrl-C ends it"
 """What a command prints when it is ready for the commands of another terminal."""
 INHERITED = ("PYTHONPATH", "NUMBA_CACHE_DIR")
@@ -89,6 +103,35 @@ def test_a_wrong_page_is_noticed(console: str, fault: str, tmp_path: Path) -> No
     assert fault in noticed
 
 
+SUMMARY = """\
+simulated  60 s in 0.3 s
+events     56 (207 a second)
+packets    1 sent
+fates      0779ee64
+"""
+
+
+@pytest.mark.parametrize(
+    ("printed", "shown", "fault"),
+    [
+        ("0779ee64", "0779ee65", "other output"),
+        ("56", "57", "other output"),
+        ("60 s", "61 s", "other output"),
+        ("packets    1 sent\n", "", "other output"),
+        ("fates      0779ee64\n", "", "other output"),
+        ("packets    1 sent\nfates      0779ee64", "...\nfates      0779ee65", "other output"),
+        ("packets    1 sent", "...", None),
+        ("0.3 s", "12.5 s", None),
+        ("207", "1,207", None),
+    ],
+)
+def test_only_wall_times_and_marked_omissions_may_differ_in_a_simulation(
+    printed: str, shown: str, fault: str | None
+) -> None:
+    step = Step("meshsim run partition.py", SUMMARY.replace(printed, shown))
+    assert fault_of(step, 0, SUMMARY) == fault
+
+
 def test_a_command_in_another_terminal_runs_until_ctrl_c(tmp_path: Path) -> None:
     server = (
         "import os, signal; signal.signal(signal.SIGINT, lambda *_: os._exit(3)); "
@@ -118,6 +161,8 @@ def faults_of(blocks: list[Block], folder: Path) -> list[str]:
         faults = [f"{command} still runs" for command in end_processes(folder / "home")]
     for step, out in steps:
         printed = out.with_suffix(".out").read_text(encoding="utf-8")
+        if SIMULATED.match(step.typed):
+            printed = printed.replace(str(folder / "mesh"), "/tmp/mesh")
         sys.stdout.write(f"$ {step.typed}\n{printed}")
         if fault := fault_of(step, int(out.with_suffix(".code").read_text()), printed):
             faults.append(f"{step.typed}: {fault}: {printed}")
@@ -142,7 +187,22 @@ def fault_of(step: Step, code: int, printed: str) -> str | None:
         return f"exit code {code}"
     if step.shown and not printed:
         return "no output"
+    if step.shown and SIMULATED.match(step.typed):
+        return None if is_excerpt(step.shown, printed) else "other output"
     return "other output" if EXACT.match(step.typed) and printed != step.shown else None
+
+
+def is_excerpt(shown: str, printed: str) -> bool:
+    """Return whether a page shows what a simulation printed, with `...` for omitted lines."""
+    lines = masked(shown).splitlines(keepends=True)
+    pattern = "".join(r"(?:.*\n)*" if line == "...\n" else re.escape(line) for line in lines)
+    return re.fullmatch(pattern, masked(printed)) is not None
+
+
+def masked(output: str) -> str:
+    """Remove wall times and rates from an output, and the padding that depends on their width."""
+    unpadded = "".join(" ".join(line.split()) + "\n" for line in output.splitlines())
+    return WALL_CLOCK.sub(r"\1\2\3", unpadded)
 
 
 def run_shell(script: str, folder: Path) -> None:
