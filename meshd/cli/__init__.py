@@ -37,7 +37,7 @@ EPILOG = (
 
 
 SECTIONS = {
-    "Try it": ("demo.demo", "local", "example"),
+    "Try it": ("demo.demo", "local", "sky.links", "example"),
     "Run a daemon": (
         "up.up",
         "up.down",
@@ -72,7 +72,6 @@ SECTIONS = {
         "connect.ping",
         "connect.trace",
         "sky.constellations",
-        "sky.links",
         "elements.elements",
         "topology.topology",
         "export.export",
@@ -86,6 +85,7 @@ SECTIONS = {
 
 SUMMARIES = {
     "demo": "Run a demo mesh of 72 daemons on this machine.",
+    "links": "List a node's predicted contacts (link windows) or past passes.",
     "up": "Start a daemon, which runs until Ctrl-C or `meshd down`.",
     "down": "Drain the daemon and stop it.",
     "status": "Show a summary of the daemon's state.",
@@ -100,7 +100,7 @@ SUMMARIES = {
 """The first line of each main command's help, so that `meshd --help` need not import them."""
 
 MAIN_COMMANDS = frozenset(
-    {"config", "job", "service", "model", "region", "letter", "blob", "tunnel", "file", "standing"}
+    {"local", "config", "job", "service", "model", "letter", "blob", "tunnel", "file", "standing"}
 ).union(SUMMARIES)
 """The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
 

@@ -30,7 +30,7 @@ from meshd.host.adapters.terminal import (
 )
 from protocols.errors import InputError
 
-_PATTERN_HELP = "A name, a folder, or a pattern with *, **, ? or [a-z]. Quote it."
+_PATTERN_HELP = "A name, a folder, or a pattern with [a-z], ?, * or **. Quote it."
 """The help text of an argument that selects published files."""
 
 

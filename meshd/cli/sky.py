@@ -86,7 +86,7 @@ def links(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """List the predicted contacts (link windows) of a node, or its past passes.
+    """List a node's predicted contacts (link windows) or past passes.
 
     With --constellation, --catalog or --plan, no daemon is needed. Times are in UTC.
 

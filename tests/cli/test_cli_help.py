@@ -44,6 +44,7 @@ def test_the_help_names_every_command_on_50_lines() -> None:
     assert "\nRun a daemon:\n  up " in text
     described, _, named = text.partition("More commands")
     listed = re.findall(r"^  ([a-z]+)  ", described, re.MULTILINE)
+    assert listed[:3] == ["demo", "local", "links"]
     listed += re.findall(r"[a-z]+", named.partition(":")[2].partition("Exit codes")[0])
     assert sorted(listed) == sorted(get_command(app).commands)
     assert meshd().err == meshd("-h").out
