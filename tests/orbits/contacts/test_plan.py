@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -112,4 +113,7 @@ def test_the_digest_covers_sky_policy_and_window() -> None:
     plan = build_plan(sky, policy, T0, T0 + MINUTE)
     assert plan.digest == build_plan(sky, policy, T0, T0 + MINUTE).digest
     assert plan.digest != build_plan(sky, policy, T0, T0 + MINUTE + SECOND).digest
+    other_sky = sky_from_preset("iridium", [find_city("Paris")])
+    assert plan.digest != build_plan(other_sky, policy, T0, T0 + MINUTE).digest
+    assert plan.digest != build_plan(sky, replace(policy, isl="none"), T0, T0 + MINUTE).digest
     assert (plan.sky_digest, plan.policy_code) == (sky.digest, policy.code)
