@@ -18,13 +18,13 @@ jobs:
       # The tests of the sandbox and the emulator create namespaces, and leave orphans to init.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # tests/released runs the commits of earlier releases
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 24
       - name: Let git read a checkout that belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

@@ -16,7 +16,7 @@ jobs:
     container:
       image: python:3.11-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Let git read a checkout that belongs to the runner's user
