@@ -19,6 +19,8 @@ READY := $(VENV)/.ready
 PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
 INSTALLER := PYTHON="$(PYTHON)" sh meshd/install.sh
 JS := tests/interop/node_modules/.package-lock.json
+MERMAID := build/mermaid/mermaid.min.js
+MERMAID_VERSION := 11.17.2
 
 .PHONY: help setup install uninstall run test test-long test-extended test-macos check bench sim lock clean swarm mutants soak long interop docs page pictures
 
@@ -75,7 +77,13 @@ check: $(READY) ## Check format, lint, types, import contracts and the wording o
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m pytest tests/tidy
 
-docs: setup ## Write the generated pages of docs/, and build the searchable site in build/site
+$(MERMAID): Makefile
+	mkdir -p $(@D)
+	cd $(@D) && npm pack --silent mermaid@$(MERMAID_VERSION) >/dev/null && \
+	  tar -xzmf mermaid-$(MERMAID_VERSION).tgz --strip-components 2 package/dist/$(@F) || \
+	  echo 'npm could not fetch Mermaid, so the site shows its diagrams as text.' >&2
+
+docs: setup $(MERMAID) ## Write the generated pages of docs/, and build the searchable site in build/site
 	$(BIN)/python -m tests.docs
 	$(BIN)/python -m sphinx -q --fail-on-warning --keep-going -b html -d build/doctrees docs build/site
 	echo 'Open build/site/index.html'

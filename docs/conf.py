@@ -1,9 +1,14 @@
 """How `make docs` builds the site: Sphinx, with the pages of this folder as they are.
 
-Fonts are the reader's own, and search runs in the page: the site works from a folder, offline.
+Fonts are the reader's own, and search and diagrams run in the page, so the site works offline.
 """
 
 from __future__ import annotations
+
+from pathlib import Path
+
+from pygments.lexers.special import TextLexer
+from sphinx.application import Sphinx
 
 from meshd.base.distribution import installed_version
 
@@ -22,3 +27,14 @@ html_copy_source = False
 pygments_style = "default"
 highlight_language = "text"
 suppress_warnings = ["misc.highlighting_failure"]  # nobody colours hex
+
+MERMAID = Path(__file__).parents[1] / "build" / "mermaid" / "mermaid.min.js"
+"""The library that draws the diagrams. `make docs` fetches it, and without it they stay text."""
+
+if MERMAID.exists():
+    html_static_path = [str(MERMAID), "diagrams.js"]
+    html_js_files = [("diagrams.js", {"defer": "defer"})]
+
+
+def setup(app: Sphinx) -> None:
+    app.add_lexer("mermaid", TextLexer)
