@@ -50,6 +50,8 @@ def take(browser: Browser, scratch: Path) -> None:
         wait(page, "meshd.route.measured.length > 2")
         frames += [shot(page)] * 12 + list(moving(page, 36, 10))
         click(page, "digits")
+        wait(page, "!meshd.view.facing")
+        shot(page).save(FOLDER / "demo.webp", quality=85)
         page.get_by_label("Shards", exact=True).get_by_role("button").first.click()
         page.keyboard.type("ft")
         page.get_by_text(", chosen").wait_for()

@@ -26,6 +26,8 @@ from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from sim.research.fleet.assumptions import parse_assumptions
 from sim.scenario.files import parse_scenario
 from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT
+from tests.docs.reference_pages import PAGES as GENERATED
+from tests.docs.reference_pages import REFERENCE
 
 APPS = {
     "meshd": get_command(meshd.cli.app),
@@ -35,8 +37,15 @@ APPS = {
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
-WORDS_MAX = {"guide": 25_000, "design": 32_000}
+WORDS_MAX = {"guide": 25_000, "design": 28_000}
 """Maximum number of words in all pages of a folder, counted as `wc -w` does."""
+
+HAND_WRITTEN_WORDS_MAX = 157_000
+HAND_WRITTEN = sorted(
+    set((ROOT / "docs").rglob("*.md"))
+    - {REFERENCE / name for name in (*GENERATED, "protocol.md") if name != "security.md"}
+)
+"""The manual without its generated pages and the protocol. Most of `security.md` is by hand."""
 
 
 def blocks_of(language: str) -> list[Any]:
@@ -188,6 +197,18 @@ def test_the_guide_and_the_design_pages_stay_short(folder: str) -> None:
     pages = (ROOT / "docs" / folder).glob("*.md")
     words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
     assert 0 < words <= WORDS_MAX[folder]
+
+
+def test_the_hand_written_pages_stay_short() -> None:
+    words = sum(len(page.read_text(encoding="utf-8").split()) for page in HAND_WRITTEN)
+    assert 0 < words < HAND_WRITTEN_WORDS_MAX
+
+
+def test_only_the_pages_on_upgrades_name_a_release() -> None:
+    release = re.compile(r"(?<![\d.])0\.[1-9]\.0(?!\.?\d)")
+    pages = (ROOT / "README.md", *HAND_WRITTEN)
+    naming = {page.name for page in pages if release.search(page.read_text(encoding="utf-8"))}
+    assert naming == {"upgrade.md", "earlier-releases.md"}
 
 
 def test_the_upgrade_guide_lists_every_earlier_spelling() -> None:
