@@ -205,7 +205,7 @@ def test_the_hand_written_pages_stay_short() -> None:
 
 
 def test_only_the_pages_on_upgrades_name_a_release() -> None:
-    release = re.compile(r"(?<![\d.])0\.[1-9]\.0(?!\.?\d)")
+    release = re.compile(r"(?<![\d.])(?<!satgenpy )(?<!itur )0\.[1-9]\.0(?!\.?\d)")
     pages = (ROOT / "README.md", *HAND_WRITTEN)
     naming = {page.name for page in pages if release.search(page.read_text(encoding="utf-8"))}
     assert naming == {"upgrade.md", "earlier-releases.md"}
