@@ -44,14 +44,14 @@ RosterKind: TypeAlias = Literal["neighbours", "all", "none"]
 
 
 class LinkRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `[link]` table: overrides of the constellation's default link policy, and frame loss.
+    """The `[link]` table: overrides of the constellation's link policy, and frame loss.
 
-    A field that is None keeps the default. See `LinkPolicy` for the meaning of the policy's fields.
+    A key of the policy that is left out keeps the constellation's default.
     """
 
     isl: LaserPolicy | None = None
-    """The inter-satellite link policy: a built-in name, or a function in a file next to the
-    scenario, such as `mine.py:four_nearest`.
+    """The method that selects laser links: a built-in one such as `plus-grid`, `fitted`, `nearest`
+    or `none`, or a function in a file next to the scenario, such as `mine.py:links`.
     """
     step: str | UnsetType = UNSET
     """Interval at which a user-written link policy is called."""
@@ -70,27 +70,35 @@ class LinkRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     acquisition_ns: int | None = None
     age_margin: bool | None = None
     isl_rate_bps: Positive | None = None
+    """Data rate of a laser link."""
     isl_full_rate_km: Positive | UnsetType = UNSET
+    """Distance beyond which a laser's rate falls below `isl_rate_bps`."""
     ground_range_max_km: Positive | UnsetType = UNSET
     ground: Ground | None = None
     antennas: int | None = None
     ground_rate_bps: Positive | None = None
     uplink_rate_bps: Positive | UnsetType = UNSET
+    """Data rate from a station to a satellite. Default: `ground_rate_bps`."""
     downlink_rate_bps: Positive | UnsetType = UNSET
+    """Data rate from a satellite to a station. Default: `ground_rate_bps`."""
     terrestrial_rate_bps: Positive | UnsetType = UNSET
+    """Data rate of the fibre between any two stations. By default there is no fibre."""
     rules: int | None = None
     """Version of the rules that order, identify and link a catalogue's satellites.
 
-    Version 1 behaves like release 0.1.0, and 2 like 0.2.0. None selects the current version.
+    The default is the current version.
     """
     loss: Annotated[float, Meta(ge=0, lt=1)] = 0.0
-    """Probability that a frame is lost on a link."""
+    """Probability that a frame is lost on a link.
+
+    Under the full driver, TCP retransmits it, and waits 200 ms longer than the heap driver does.
+    """
     lost_frames: Literal["resent", "dropped"] = "resent"
     """The handling of lost frames under the heap driver.
 
     With `resent`, the link retransmits a lost frame one round trip later, and later frames wait
-    behind it. With `dropped`, the nodes must recover from the loss themselves. The full driver's
-    streams never have gaps.
+    behind it. With `dropped`, the nodes must recover: they retransmit a lost packet after 2 s, and
+    a lost handshake closes its link.
     """
     access: str | AccessProfile | UnsetType = UNSET
     """The access profile of user terminals: `starlink`, a file next to the scenario, or a table
@@ -108,9 +116,12 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ground_slots: Slots = 0
     """Number of shards that a ground station can run at a time."""
     speed: Positive = 1.0
+    """Speed at which a node runs shards. At 1, a shard takes its `estimate_s`."""
     craft: str | SpacecraftTable = "none"
     """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`, a spacecraft file next to
     the scenario, or a table with such a file's keys. `none` is mains power.
+
+    Add `:cone`, as in `odc:cone`, for eclipses with a penumbra.
     """
     start_charge: Annotated[float, Meta(ge=0, le=1)] | UnsetType = UNSET
     """State of charge of every battery at the start, from 0 to 1. Default: that of an idle
@@ -136,10 +147,11 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `gone` deletes them immediately. `cached` keeps them while there is room, as a daemon does.
     """
     roster: RosterKind | None = None
-    """The nodes whose signed presence record each node already has when it starts.
+    """The nodes that each node knows at the start (heap driver only).
 
-    `neighbours` means the nodes that it has contacts with. The default is `neighbours`, or `all` in
-    a constellation or a large mesh (see `roster_of` in topology.py).
+    With `neighbours`, it discovers the rest by gossip, at a cost that is quadratic in the number of
+    nodes. That is the default for up to 250 `members`, in a lattice, and if `expect` has `known_s`
+    or `known_share`. Otherwise the default is `all`.
     """
     operators: Annotated[int, Meta(ge=0, le=8)] = 0
     """Number of operators, to which nodes are assigned round-robin (heap driver only).
@@ -168,6 +180,8 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Disk space for blobs on each node, in mebibytes.
 
     By default the heap driver sets no limit, and a real daemon has its usual one.
+
+    A job whose files do not fit at its source fails with `store-full` or `blob-too-large`.
     """
     files_max_age: str | UnsetType = UNSET
     """Age at which a node removes a file that it has published."""
@@ -187,10 +201,15 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One of the `[[hardware]]` tables, which give some nodes other values than `[node]` does."""
+    """One of the `[[hardware]]` tables, which give some nodes other values than `[node]` does.
+
+    A later table overrides an earlier one. In a lattice, they need `node.whole = "all"`.
+    """
 
     nodes: NodeSelector
+    """The names or patterns of the nodes that get these values."""
     slots: Slots | UnsetType = UNSET
+    """Number of shards that each of these nodes can run at a time."""
     memory_mb: MemorySize | UnsetType = UNSET
     speed: Positive | UnsetType = UNSET
     blobs_max_mb: Mebibytes | UnsetType = UNSET
@@ -207,14 +226,21 @@ class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     satellites: NodeSelector = "*"
+    """The names or patterns of the satellites to select from."""
     every: Annotated[int, Meta(ge=1)] = 1
+    """The stride: 2 takes every second satellite that matches."""
     count_max: Annotated[int, Meta(ge=1)] = 1_000_000
+    """Maximum number of satellites that are selected."""
 
 
 class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A permanent link between two nodes. The first node dials the second."""
+    """A permanent link between two nodes. The first node dials the second.
+
+    Nodes measure the data rate of a cable, because it is not in their contact plan.
+    """
 
     between: NodePair
+    """The names of the two nodes."""
     light: str = "5ms"
     """One-way propagation delay of the cable."""
     rate_bps: LinkRate | UnsetType = UNSET
@@ -224,10 +250,16 @@ class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A time window in which two nodes can link, given explicitly for a mesh without orbits."""
+    """A time window in which two nodes can link, given explicitly for a mesh without orbits.
+
+    Nodes know its times and rates from their plan. Contacts of one pair that touch or overlap form
+    one link, and those that overlap must have the same rates.
+    """
 
     between: NodePair
+    """The names of the two nodes."""
     begin: str = msgspec.field(name="from", default="0s")
+    """Start of the contact, after the start of the run."""
     finish: str = msgspec.field(name="to", default="10000d")
     """End of the contact, after the start of the run. By default the contact outlasts the run."""
     rate_bps: LinkRate | UnsetType = UNSET
@@ -252,40 +284,66 @@ class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     count: ItemCount
+    """Number of packets. The run warns if it ends before all are sent."""
     rate_hz: Positive = 10.0
+    """Mean number of packets per second, for all pairs together."""
     pairs: tuple[NodePair, ...] = ()
+    """The sources and destinations, such as `[["London", "Sydney"]]`."""
     size_bytes: PayloadSize = 256
+    """Size of a packet's payload."""
     at: str = "5s"
+    """Time at which the flow begins."""
     lifetime: str = "60s"
+    """Time after which a packet expires if it has not arrived."""
     ping: bool = False
+    """Whether the packets are echo requests, which count as arrived when the reply is back."""
     durable: bool = False
     """Whether each relay writes a packet to disk before acknowledging it. Pings ignore this."""
     drawn_pairs: ItemCount = 0
+    """Number of different pairs of stations that the seed chooses, in place of `pairs`."""
     arrivals: Arrivals | UnsetType = UNSET
-    """The arrival process. A `poisson` flow also takes its pairs at random instead of in turn."""
+    """The arrival process. By default it is `periodic`, with equal gaps from `at` on.
+
+    In a `poisson` flow, the seed chooses the gaps and the pair of each item.
+    """
 
 
 class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A flow of `count` letters, sent at `rate_hz` from time `at`, round-robin over `pairs`."""
 
     count: ItemCount
+    """Number of letters. The run warns if it ends before all are sent."""
     pairs: Annotated[tuple[NodePair, ...], Meta(min_length=1)]
+    """The sources and destinations, such as `[["London", "Sydney"]]`."""
     rate_hz: Positive = 10.0
+    """Mean number of letters per second, for all pairs together."""
     size_bytes: LetterSize = 256
+    """Size of a letter's payload."""
     stream: str = ""
+    """Name of the stream whose letters are delivered in order; empty for no ordering."""
     at: str = "5s"
+    """Time at which the flow begins."""
     lifetime: str = "1h"
+    """Time after which a letter expires if it has not arrived."""
     arrivals: Arrivals | UnsetType = UNSET
-    """The arrival process. A `poisson` flow also takes its pairs at random instead of in turn."""
+    """The arrival process. By default it is `periodic`, with equal gaps from `at` on.
+
+    In a `poisson` flow, the seed chooses the gaps and the pair of each item.
+    """
 
 
 class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `[liveness]` table: all faults end at time `at`, and the mesh must recover `within`."""
+    """The `[liveness]` table, which checks that the mesh recovers (heap driver only)."""
 
     at: str
+    """Time at which all faults end."""
     within: str = "60s"
+    """Time after `at` within which the mesh must have recovered."""
     overtime: str | UnsetType = UNSET
-    """Maximum time for which the run continues after its end, while jobs or services have work."""
+    """Maximum time for which the run continues after its end, while jobs or services have work.
+
+    It may be at most 540 s.
+    """
 
 
 class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -294,7 +352,10 @@ class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     catalog: str = ""
     """A later file of orbital elements, from which the stations' true passes are computed."""
     nodes: NodeSelector = "*"
-    """The nodes whose passes get the errors below. One of the two ends of a pass is enough."""
+    """The nodes whose passes get the errors from `shift` to `rate`.
+
+    One of the two ends of a pass is enough.
+    """
     shift: str = "0s"
     """Maximum time by which a whole pass moves, earlier or later, with a uniform distribution."""
     jitter: str = "0s"
@@ -336,11 +397,14 @@ class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     on: Annotated[str, Meta(min_length=1)]
     """The site that hosts the program: a station, a terminal or a satellite."""
     run: Annotated[str, Meta(min_length=1)]
-    """The command, which `sh -c` runs."""
+    """The command, which `sh -c` runs in the folder in which meshsim was started."""
     at: str = ""
-    """The start time. By default, the program starts once the one listed before it is ready."""
+    """The start time. By default it is when the previous program listens, sends or has ended."""
     name: Annotated[str, Meta(pattern=r"^[a-z0-9_]{0,40}\Z")] = ""
-    """The name of the program in metrics and in the run folder. Default: `program1` and so on."""
+    """The name of the program in metrics and in the run folder. Default: `program1` and so on.
+
+    It may have lower-case letters, digits and `_`.
+    """
     background: bool = False
     """Whether this is a server: the run does not wait for it, and stops it at the end."""
     interactive: bool = False
@@ -384,31 +448,55 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     name: str
+    """The name of the scenario, with which the name of a run's folder begins."""
     question: str
+    """The question that the experiment answers."""
     method: str
+    """A description of how the experiment answers its question."""
     expectation: str
+    """The expected answer in words. Only `expect` is checked."""
     duration: str
+    """The length of the run in simulated time."""
     constellation: str = ""
+    """A preset, such as `iridium`, or a constellation code."""
     catalog: str = ""
+    """A file of orbital elements next to the scenario."""
     stations: tuple[str, ...] = ()
+    """The ground stations of a `constellation` or `catalog`: cities, or your own stations."""
     members: tuple[str, ...] = ()
+    """The names of nodes without orbits."""
     contacts: tuple[ContactWindow, ...] = ()
+    """The links between `members` that exist for a time."""
     contact_light: str = "5ms"
     """One-way propagation delay of every contact in `contacts`."""
     cables: tuple[Cable, ...] = ()
+    """The permanent links between `members`."""
     subset: Subset = Subset()
+    """The satellites that run a daemon. By default all of them do."""
     epoch: str = "2026-01-01T12:00:00Z"
+    """The start time in UTC."""
     link: LinkRules = LinkRules()
+    """The link policy, and the loss of links."""
     node: NodeRules = NodeRules()
+    """The settings of all nodes."""
     packets: tuple[PacketFlow, ...] = ()
+    """The flows of packets."""
     letters: tuple[LetterFlow, ...] = ()
+    """The flows of letters, which are durable messages."""
     jobs: tuple[Submit, ...] = ()
+    """The jobs, each with the keys of the action `submit`."""
     timeline: tuple[Action, ...] = ()
+    """The faults and other timed actions."""
     liveness: Liveness | None = None
+    """A check that the mesh recovers from its faults."""
     script: str = ""
     """Name of a Python file next to the scenario that defines `async def experiment(mesh)`."""
     sample_every: str = "1s"
-    """Interval between samples. A file that does not set it gets `default_sample_every`."""
+    """Interval between samples.
+
+    The default is one minute for each day begun in a run of over an hour, and 100 ms with
+    `programs`.
+    """
     expect: dict[str, float] = {}
     """Expected values, keyed by metric name (`meshsim metrics` lists the names).
 
@@ -417,7 +505,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     mode: Mode | Literal["auto"] = "auto"
     """The simulation mode. `auto` selects the fastest mode that supports the scenario.
 
-    It never selects `flows`, which moves blobs at max-min fair rates and so changes job times.
+    `flows` is approximate, so `auto` changes to it only when a large workflow or transfer begins.
     """
     invariants: bool = True
     """Whether the modes `full` and `flows` check the invariants after every event."""
@@ -432,7 +520,9 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     programs: tuple[SiteProgram, ...] | UnsetType = UNSET
     """Unmodified programs that exchange real IP packets. They need the emulator."""
     traces: tuple[MeasuredLink, ...] | UnsetType = UNSET
+    """The measured traces that the emulator replays."""
     emulator: EmulatorRules | UnsetType = UNSET
+    """The settings of the emulator."""
     outlines: tuple[tuple[str, str], ...] | UnsetType = UNSET
     """Path and polygons of each GeoJSON file of the timeline, filled in on opening the scenario."""
     truth: Truth | UnsetType = UNSET

@@ -92,7 +92,7 @@ def field_docs(record: type) -> dict[str, str]:
     """Return the docstring of each documented field of a record, including inherited fields."""
     docs: dict[str, str] = {}
     for kind in reversed(record.__mro__):
-        if not kind.__module__.startswith(("meshd.", "protocols.")):
+        if not kind.__module__.startswith(("meshd.", "protocols.", "sim.")):
             continue
         (body,) = ast.parse(inspect.getsource(kind)).body
         assert isinstance(body, ast.ClassDef)

@@ -14,6 +14,7 @@ from tests.docs import (
     reference_limits,
     reference_metrics,
     reference_python_names,
+    reference_scenario_keys,
 )
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
@@ -27,4 +28,5 @@ PAGES: dict[str, Callable[[], str]] = {
     "errors.md": reference_errors.render,
     "security.md": reference_access.render,
     "python-names.md": reference_python_names.render,
+    "scenario-keys.md": reference_scenario_keys.render,
 }

@@ -42,6 +42,8 @@ IN_CI = (
 """The pages that CI follows: the README, and those that take a few seconds."""
 ALONE = ("docs/quickstart.md", "docs/simulation/drivers.md", "docs/simulation/emulator.md")
 """The pages whose real daemons fall behind unless they run alone."""
+HASH = re.compile(r"^(fates|trace) +[0-9a-f]{32}$", re.MULTILINE)
+"""The line of a run's summary that has its hash."""
 ERROR = re.compile(r"^meshd: (warning:)?.* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(
     r"cat |python (?!-m meshd.examples.diloco|/tmp/mesh/primes.py)"
@@ -83,6 +85,23 @@ def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPa
     compile_kernels(print)
     compile_lattice_kernels(print)
     assert faults_of(blocks, tmp_path_factory.mktemp("r")) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["scenarios.md", "faults.md"])
+def test_a_run_prints_the_hash_that_the_page_shows(name: str, tmp_path: Path) -> None:
+    """These pages are too slow for CI, so it runs just these examples, without their reports."""
+    blocks = [block for block in BLOCKS if block.page == f"docs/simulation/{name}"]
+    runs = [without_report(block) for block in blocks if HASH.search(block.text)]
+    assert runs
+    compile_kernels(print)
+    assert faults_of([*(block for block in blocks if block.file), *runs], tmp_path) == []
+
+
+def without_report(block: Block) -> Block:
+    """Return a block of `meshsim run` as it would be with `--no-out`."""
+    text = block.text.replace("$ meshsim run ", "$ meshsim run --no-out ")
+    return block._replace(text=re.sub(r"(?m)^report: .*\n", "", text))
 
 
 @pytest.mark.long

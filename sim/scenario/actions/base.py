@@ -66,4 +66,4 @@ class TemporaryNodeAction(NodeAction, frozen=True, kw_only=True):
     """Base class of the node faults that can end automatically after a given duration."""
 
     lasting: str = msgspec.field(name="for", default="")
-    """Duration of the fault (TOML key `for`). If empty, the fault does not end by itself."""
+    """Duration of the fault. Without it, the fault does not end by itself."""

@@ -48,6 +48,7 @@ class Wipe(TemporaryNodeAction, frozen=True, kw_only=True, tag="wipe"):
     """
 
     lasting: str = msgspec.field(name="for", default="1s")
+    """Time from the crash until the nodes restart."""
 
     def undo(self) -> Restart:
         return Restart(nodes=self.nodes)
@@ -92,7 +93,7 @@ class Announce(NodeAction, frozen=True, kw_only=True, tag="announce"):
     warning: str
     """Time from the announcement until the outage begins."""
     lasting: str = msgspec.field(name="for")
-    """Duration of the outage (TOML key `for`)."""
+    """Duration of the outage."""
 
 
 class Restore(NodeAction, frozen=True, kw_only=True, tag="restore"):
@@ -103,9 +104,11 @@ class Cut(TimedAction, frozen=True, kw_only=True, tag="cut"):
     """A fault that drops all frames between two nodes, as when a laser terminal loses pointing."""
 
     between: tuple[str, str]
+    """The names of the two nodes. The run warns if they never have a link."""
     one_way: bool = False
     """Whether only the frames sent by the first node are dropped."""
     lasting: str = msgspec.field(name="for", default="")
+    """Duration of the fault. Without it, the fault does not end by itself."""
 
     def undo(self) -> Mend:
         return Mend(between=self.between)
@@ -115,6 +118,7 @@ class Mend(TimedAction, frozen=True, kw_only=True, tag="mend"):
     """An action that ends the cut between two nodes."""
 
     between: tuple[str, str]
+    """The names of the two nodes."""
 
 
 class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
@@ -175,11 +179,15 @@ class Skew(TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
 
     Nodes follow the step as daemons do: at once if it is forwards, and by running at half speed if
     it is backwards. Under the heap driver, a step back of more than a minute restarts the node.
+
+    Neighbours notice the step by heartbeats, even if those are otherwise modelled. No clock shows a
+    time before the start of the run.
     """
 
     by: str
     """Offset from the true time, besides any `truth.clock_error`. "-5s" is 5 s behind."""
     drift_ppm: float = 0.0
+    """Drift of the clocks, in parts per million."""
 
     def undo(self) -> Skew:
         return Skew(nodes=self.nodes, by="0s")
@@ -229,7 +237,10 @@ class FlipBit(NodeAction, frozen=True, kw_only=True, tag="flip-bit"):
     """
 
     blob: BlobKind = "any"
-    """A published file, the program of a job, a result of a job, or any stored blob."""
+    """A published file, the program of a job, a result of a job, or any stored blob.
+
+    On a node that is down, only `any` has an effect.
+    """
     name: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
     """A name or a pattern of the published files to choose from, if `blob` is "file"."""
 
@@ -245,6 +256,7 @@ class Rollback(TemporaryNodeAction, frozen=True, kw_only=True, tag="rollback"):
     """
 
     lasting: str = msgspec.field(name="for", default="1s")
+    """Time from the crash until the nodes restart."""
 
     def undo(self) -> Restart:
         return Restart(nodes=self.nodes)
@@ -257,6 +269,7 @@ class RestoreBackup(TemporaryNodeAction, frozen=True, kw_only=True, tag="restore
     """
 
     lasting: str = msgspec.field(name="for", default="1s")
+    """Time from the crash until the nodes restart."""
 
     def undo(self) -> Restart:
         return Restart(nodes=self.nodes)
@@ -313,6 +326,7 @@ class Tell(NodeAction, frozen=True, kw_only=True, tag="tell"):
     """
 
     lie: RecordLie | CredentialLie | IdentityLie
+    """The kind of false message."""
 
 
 class Recover(TimedAction, frozen=True, kw_only=True, tag="recover"):

@@ -19,8 +19,12 @@ class PublishSky(TimedAction, frozen=True, kw_only=True, tag="publish-sky"):
     """
 
     source: str = msgspec.field(name="from")
+    """The node that publishes the version. While its disk is full, the operator retries too."""
     files: str | tuple[str, ...] = ()
-    """Files of orbital elements or ephemerides, next to the scenario."""
+    """Files of orbital elements or ephemerides, next to the scenario.
+
+    The scenario needs a `catalog`. `[subset]` does not apply to these files.
+    """
     effective: str = ""
     """Time after the start at which the version takes effect, a multiple of ten minutes UTC.
 
@@ -57,6 +61,7 @@ class Bootstrap(NodeAction, frozen=True, kw_only=True, tag="bootstrap"):
     """An action that gives running nodes two bootstrap addresses of the node `to`."""
 
     destination: str = msgspec.field(name="to")
+    """The node whose addresses are given."""
 
 
 class Renew(NodeAction, frozen=True, kw_only=True, tag="renew"):
@@ -64,9 +69,12 @@ class Renew(NodeAction, frozen=True, kw_only=True, tag="renew"):
 
     The new certificates are loaded at the node `from`, as by `meshd operator renew`, and travel
     over the mesh.
+
+    The scenario needs `node.operators`.
     """
 
     source: str = msgspec.field(name="from")
+    """The node at which the new certificates are loaded."""
     lifetime: str = "365d"
     """Time from the action until the new certificates end."""
 
@@ -75,6 +83,8 @@ class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
     """An action with which operators revoke the certificates of the selected nodes for good.
 
     The revocation is loaded at the first other node that is running, and spreads by gossip.
+
+    The scenario needs `node.operators`.
     """
 
 

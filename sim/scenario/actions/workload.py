@@ -33,9 +33,13 @@ class Send(TimedAction, frozen=True, kw_only=True, tag="send"):
     """An action that sends one packet from one node to another."""
 
     source: str = msgspec.field(name="from")
+    """The node that sends."""
     destination: str = msgspec.field(name="to")
+    """The node that receives."""
     size_bytes: PayloadSize = 256
+    """Size of a packet's payload."""
     lifetime: str = "60s"
+    """Time after which a packet expires if it has not arrived."""
     durable: bool = False
     """Whether each relay writes the packet to disk before it acknowledges it."""
 
@@ -44,9 +48,13 @@ class Ping(TimedAction, frozen=True, kw_only=True, tag="ping"):
     """An action that sends an echo request, which counts as arrived when the reply is back."""
 
     source: str = msgspec.field(name="from")
+    """The node that sends."""
     destination: str = msgspec.field(name="to")
+    """The node that receives."""
     size_bytes: PayloadSize = 64
+    """Size of a packet's payload."""
     lifetime: str = "60s"
+    """Time after which a packet expires if it has not arrived."""
 
 
 class Post(TimedAction, frozen=True, kw_only=True, tag="post"):
@@ -55,11 +63,15 @@ class Post(TimedAction, frozen=True, kw_only=True, tag="post"):
     """
 
     source: str = msgspec.field(name="from")
+    """The node that sends."""
     destination: str = msgspec.field(name="to")
+    """The node that receives."""
     size_bytes: LetterSize = 256
+    """Size of a letter's payload."""
     stream: str = ""
     """Name of the stream whose letters are delivered in order; empty for no ordering."""
     lifetime: str = "1h"
+    """Time after which a letter expires if it has not arrived."""
 
 
 class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
@@ -73,21 +85,32 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     shards: Annotated[int, Meta(ge=0, le=10_000)] = 0
     """Number of shards in each stage. `workflow`, `published` or `outputs_of` replaces it."""
     source: str = msgspec.field(name="from")
+    """The node at which the job is submitted."""
     sink: str = msgspec.field(name="to")
+    """The node that receives the results."""
     name: str = "job"
+    """The job's name, by which other actions can refer to it."""
     estimate_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 10.0
     """Run time of one shard on a node of speed 1, in seconds."""
     deadline_s: Annotated[float, Meta(gt=0, le=DEADLINE_S_MAX)] = 600.0
+    """Time after its submission at which the job fails if it has not completed."""
     model_bytes: FileSize = 100_000
+    """Size of the model or program that the shards share."""
     input_bytes: FileSize = 10_000
+    """Size of the input of each shard in the first stage."""
     stages: Annotated[int, Meta(ge=1, le=64)] = 1
+    """Number of stages, each of which takes the outputs of the previous one."""
     gather: bool = False
+    """Whether one more shard takes all outputs of the last stage."""
     verify: Annotated[str, Meta(pattern=VERIFY)] = "none"
     """Policy for verifying results by redundant execution: none, dup, spot:0.1 or vote:3."""
     checkpoint_s: Annotated[float, Meta(ge=0)] = 0.0
     """Interval between a shard's checkpoints, in seconds; 0 disables checkpoints."""
     id: Annotated[str, Meta(pattern=JOB_ID)] = ""
-    """The id that the client chooses for the job. If empty, jobs are numbered from `job-1`."""
+    """The id that the client chooses for the job. If empty, jobs are numbered from `job-1`.
+
+    Jobs at different nodes may have the same id.
+    """
     guardians: Literal[0, 1, 3, 5, 7] = 0
     """Number of nodes that replicate the job; 0 for the default."""
     strict: str = ""
@@ -97,17 +120,29 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     priority: JobPriority | UnsetType = UNSET
     """Priority from 0 to 9, by default 5. A node starts the shards with a higher one first."""
     output_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] | UnsetType = UNSET
-    """Size of the output of each shard, in every stage. By default it is 64 bytes."""
+    """Size of the output of each shard, in every stage. By default it is 64 bytes.
+
+    It cannot be combined with `varying`.
+    """
     on: NodeSelector | UnsetType = UNSET
-    """The only nodes that may run the job's shards."""
+    """The names or patterns of the only nodes that may run the job's shards, at most 256."""
     count: Annotated[int, Meta(ge=0, le=1_000_000)] | UnsetType = UNSET
-    """Number of such jobs, which arrive at `rate_hz` from the time of the action."""
+    """Number of such jobs, which arrive at `rate_hz` from the time of the action.
+
+    Such a flow of jobs needs `rate_hz`, and cannot have an `id`.
+    """
     rate_hz: Positive | UnsetType = UNSET
+    """Mean number of jobs per second. It needs `count`."""
     arrivals: Arrivals | UnsetType = UNSET
+    """The arrival process of the `count` jobs, by default `periodic`."""
     workflow: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
-    """A file in WfFormat 1.5 next to the scenario, whose tasks become the job's shards."""
+    """A file in WfFormat next to the scenario, whose tasks become the job's shards."""
     published: Annotated[str, Meta(min_length=1, max_length=200)] | UnsetType = UNSET
-    """A pattern of published files. The first stage has one shard for each file that matches."""
+    """A pattern of published files. The first stage has one shard for each file that matches.
+
+    Only running nodes count. Without a match, the job fails with `no-such-files` (heap driver
+    only).
+    """
     partial: bool | UnsetType = UNSET
     """Whether the job runs although outputs that `published` would match are removed or lost."""
     outputs_of: Annotated[str, Meta(min_length=1, max_length=128)] | UnsetType = UNSET
@@ -129,7 +164,10 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
     publish_copies: Literal[1, 2] | UnsetType = UNSET
     """Number of nodes that hold each published output. The default is 1."""
     reuse: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
-    """The id or name of an earlier job, whose files this job has and whose shards it reuses."""
+    """The id or name of an earlier job, whose files this job has and whose shards it reuses.
+
+    Only `node.blobs = "cached"` keeps more of that job than its results.
+    """
     changed_inputs: tuple[Annotated[int, Meta(ge=0)], ...] | UnsetType = UNSET
     """The shards, from 0, whose inputs differ from those of the job in `reuse`."""
     changed_stages: tuple[Annotated[int, Meta(ge=1)], ...] | UnsetType = UNSET
@@ -160,7 +198,10 @@ class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
 
 
 class Remove(_JobAction, frozen=True, kw_only=True, tag="remove"):
-    """An action that removes an ended job and its results, like `meshd job rm` at its origin."""
+    """An action that removes an ended job and its results, like `meshd job rm` at its origin.
+
+    The run keeps the job's outcome, and checks that the job vanishes from its sink and guardians.
+    """
 
     outputs: bool = False
     """Whether the job's published outputs are removed too, on all their holders."""
@@ -174,19 +215,31 @@ class Serve(TimedAction, frozen=True, kw_only=True, tag="serve"):
     """
 
     source: str = msgspec.field(name="from")
+    """The node that manages the service."""
     name: str = "service"
+    """The name of the service."""
     turns: Annotated[int, Meta(ge=1, le=10_000)] = 10
+    """Number of times that the service runs."""
     every: str = "5s"
+    """Interval between turns."""
     estimate_s: Positive = 1.0
+    """Run time of one turn on a node of speed 1, in seconds."""
     program_bytes: BlobSize = 1_000
+    """Size of the service's program."""
 
 
 class Publish(TimedAction, frozen=True, kw_only=True, tag="publish"):
-    """An action that creates a file on the node `from`, and publishes it there under a name."""
+    """An action that creates a file on the node `from`, and publishes it there under a name.
+
+    Nothing happens if the node is down or its disk is full.
+    """
 
     source: str = msgspec.field(name="from")
+    """The node that holds the file."""
     name: str
+    """The name under which the file is published, such as `images/1.png`."""
     size_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] = 100_000
+    """Size of the file."""
     urgent: bool = False
     """Whether the file has the content that a standing job with `urgent_bytes` looks for."""
 
@@ -199,12 +252,17 @@ class Standing(RegionalAction, frozen=True, kw_only=True, tag="standing"):
     """
 
     source: str = msgspec.field(name="from")
+    """The node that starts the job and collects its results."""
     pattern: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
+    """The pattern of the published names that the job takes."""
     on: NodeSelector = ""
+    """The nodes that run the job on their own files."""
     name: Annotated[str, Meta(min_length=1, pattern=JOB_ID)] = "standing"
+    """The name of the standing job."""
     estimate_s: Positive = 1.0
     """Run time for one file on a node of speed 1, in seconds."""
     model_bytes: BlobSize = 100_000
+    """Size of the job's program."""
     output_bytes: BlobSize = 64
     """Size of a routine result."""
     urgent_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)] = 0
@@ -219,11 +277,15 @@ class OpenStream(TimedAction, frozen=True, kw_only=True, tag="stream"):
     """An action that opens a reliable stream, sends `size_bytes` through it and closes it."""
 
     source: str = msgspec.field(name="from")
+    """The node that sends."""
     destination: str = msgspec.field(name="to")
+    """The node that receives."""
     size_bytes: RandomDataSize = 100_000
+    """Total number of bytes that are sent."""
     writes: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
     """Number of equal pieces in which the bytes are written, at `rate_hz`."""
     rate_hz: Positive = 10.0
+    """Number of writes per second."""
 
 
 class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
@@ -233,7 +295,9 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     """
 
     source: str = msgspec.field(name="from")
+    """The node that controls the model at first."""
     name: str = "model"
+    """The name of the served model."""
     on: NodeSelector = ()
     """The only nodes that may host replicas, in order of preference."""
     over: tuple[str, ...] = ()
@@ -245,10 +309,17 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     stages: Annotated[int, Meta(ge=0, le=16)] = 0
     """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
     model_bytes: RandomDataSize = 100_000
+    """Size of the model."""
     prompt_compute: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
-    """Time that a stage takes for each token of a prompt. Without it, any step takes `compute`."""
+    """Time that a stage takes for each token of a prompt. Without it, any step takes `compute`.
+
+    A prompt is processed in steps of 64 tokens.
+    """
     hidden_bytes: Annotated[int, Meta(ge=8, le=1 << 18)] | UnsetType = UNSET
-    """Size of the hidden state that a stage sends to the next for each token; 8 by default."""
+    """Size of the hidden state that a stage sends to the next for each token; 8 by default.
+
+    meshd's own workers send 4 bytes for each number.
+    """
     cache_row_bytes: Annotated[int, Meta(ge=8, le=1 << 21)] | UnsetType = UNSET
     """Size of one token's KV cache in one stage, which is copied to a standby; 8 by default."""
 
@@ -257,6 +328,7 @@ class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
     """An action that stops a served model at the node that controls it at that time."""
 
     name: str = "model"
+    """The name of the served model."""
     source: str = msgspec.field(name="from", default="")
     """The node at which the model is stopped instead, or "" for its controller."""
 
@@ -265,9 +337,13 @@ class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
     """An action that sends `count` requests at `rate_hz` from the node `from` to a model."""
 
     source: str = msgspec.field(name="from")
+    """The node that sends the requests."""
     model: str = "model"
+    """The name of the served model."""
     count: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    """Number of requests."""
     rate_hz: Positive = 10.0
+    """Number of requests per second."""
     size_bytes: Annotated[int, Meta(ge=1, le=1 << 24)] = 1_000
     """Size of a frame. The prompt of a language model has one token for each byte."""
     tokens: Annotated[int, Meta(ge=0, le=65_536)] = 0
@@ -282,11 +358,15 @@ class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):
     """An action that opens an executor at the node `from`, and makes `count` calls at `rate_hz`."""
 
     source: str = msgspec.field(name="from")
+    """The node that opens the executor."""
     count: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    """Number of calls."""
     rate_hz: Positive = 10.0
+    """Number of calls per second."""
     compute: str = "100ms"
     """Run time of one call."""
     workers: Annotated[int, Meta(ge=1, le=256)] = 2
+    """Maximum number of workers."""
     on: NodeSelector = ()
     """The only nodes that may run workers."""
     retries: Annotated[int, Meta(ge=0)] | None = None

@@ -25,7 +25,7 @@ from sim.scenario.topology import build_topology
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
 
 TIME_SHARE = 0.05
-"""The relative part of the tolerance for a job's time, which docs/simulation/modes.md states."""
+"""The relative tolerance for a job's time, which docs/simulation/drivers.md states."""
 
 TIME_NS = SECOND // 4
 """The absolute part of the tolerance for a job's time."""
