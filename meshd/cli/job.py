@@ -187,7 +187,7 @@ def submit(
         print_json(accepted)
     else:
         print_line(accepted["job"])
-        print_status(f"accepted; follow it with: meshd job watch {accepted['job'][:8]}")
+        print_status(f"accepted; follow it with: meshd job watch {accepted['job']}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -520,7 +520,7 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         raise typer.Exit(JOB_FAILED)
     if not json:
         print_line(describe_completion(state))
-        command = f"meshd job result {state['job'][:8]} -o FILE"
+        command = f"meshd job result {state['job']} -o FILE"
         print_status(f"results at {state['sink_name']}; on that node: {command}")
 
 

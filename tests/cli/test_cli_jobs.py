@@ -84,8 +84,8 @@ def test_a_model_runs_on_the_mesh_and_its_sink_gets_the_labels(mesh: Homes, tmp_
     file = str(DIGITS / "digits.job.toml")
     run = meshd("job", "submit", file, "--shards", "4", "--sink", "carol", home=mesh["alice"])
     assert run.code == 0, run.err
-    assert "results at carol" in run.err
     job = run.out.split()[0]
+    assert f"results at carol; on that node: meshd job result {job} -o" in run.err
     refused = meshd("job", "result", job, home=mesh["alice"])
     assert refused.code == 4
     assert "delivered to carol" in refused.err

@@ -1,7 +1,7 @@
 """The choice among the nodes from which a blob can be fetched.
 
 `SourceChoice` remembers the candidates of one fetch and which of them have failed. `SourceCosts`
-predicts how soon each would deliver. docs/design/blob-sources.md explains the rules.
+predicts how soon each would deliver. docs/design/blobs.md explains the rules.
 """
 
 from __future__ import annotations
