@@ -48,6 +48,13 @@ SIGNING_SKEW_NS = MINUTE
 CERTIFICATE_ROW = "own-certificate"
 """Key of the stored row that holds the latest renewal of this node's certificate."""
 
+_INVALID = {
+    "certificate-revoked": "was revoked; ask the operator for a new invitation",
+    "certificate-not-yet": "is not valid yet; check the clocks",
+    "certificate-expired": "has expired; check the clocks, or ask the operator to renew it",
+}
+"""What the refusal of a certificate says, for each code of `invalid_reason`."""
+
 
 class RenewableExpiry(ProtocolError):
     """A neighbour's certificate has expired, and this node holds a valid `renewal` of it."""
@@ -310,7 +317,7 @@ class Trust:
         if code == "certificate-expired":
             self._last_expired = certificate
         if code:
-            message = f"certificate {certificate.serial} of {certificate.node} is not valid: {code}"
+            message = f"certificate {certificate.serial} of {certificate.node} {_INVALID[code]}"
             raise ProtocolError(code, message)
         return certificate
 
