@@ -69,7 +69,6 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "episodes": episodes.show,
     "full": full.show,
     "sockets": sockets.show,
-    "releases": releases.show,
     "transfers": transfers.show,
     "votes": votes.show,
     "outages": outages.show,
@@ -91,30 +90,43 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 }
 """The function that measures and prints each subject, in the order in which subjects run."""
 
+COMPARISONS: dict[str, Callable[[Console], None]] = {
+    "releases": releases.show,
+    "quiet-releases": quiet.compare,
+}
+"""Subjects that look for regressions since the latest release.
+
+They run only when named, and are never written to the manual, which describes only this commit.
+"""
+
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits", "releases", "load", "quiet", "reruns"),
+    *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 
 def main() -> None:
     """Run the subjects named on the command line, or by default all that are not in `SLOW`."""
+    known = SHOWS | COMPARISONS
     parser = argparse.ArgumentParser(prog="make bench", description="Run meshd's benchmarks.")
     parser.add_argument(
-        "subjects", nargs="*", metavar="SUBJECT", help=f"Any of: {', '.join(SHOWS)}."
+        "subjects", nargs="*", metavar="SUBJECT", help=f"Any of: {', '.join(known)}."
     )
     parser.add_argument(
         "--write", action="store_true", help="Write the tables to docs/benchmarks.md too."
     )
     arguments = parser.parse_args()
     selected = arguments.subjects or [subject for subject in SHOWS if subject not in SLOW]
-    unknown = [subject for subject in selected if subject not in SHOWS]
+    unknown = [subject for subject in selected if subject not in known]
     if unknown:
-        parser.error(f"unknown subject {unknown[0]}; choose from {', '.join(SHOWS)}")
+        parser.error(f"unknown subject {unknown[0]}; choose from {', '.join(known)}")
+    compared = [subject for subject in selected if subject in COMPARISONS]
+    if compared and arguments.write:
+        parser.error(f"the manual does not compare releases; run {compared[0]} without --write")
     console = Console(width=165)
     console.print(f"On {hardware()}\n", highlight=False)
-    for subject, show in SHOWS.items():
+    for subject, show in known.items():
         if subject in selected and arguments.write:
             markdown = MarkdownConsole(console)
             show(markdown)

@@ -1,4 +1,4 @@
-"""Compares the cost of simulating a mesh without work with that in the latest release.
+"""Measures the cost of simulating a mesh without work, alone or beside the latest release.
 
 Each run is a whole `meshsim run` with the default checks and samples, and without a run folder.
 """
@@ -55,7 +55,7 @@ JOB_TIMES = {"job_mean_s": "mean", "job_median_s": "median", "job_max_s": "longe
 """The label of each metric of `quiet_jobs`."""
 
 SAME_START = f"--set=node.start_charge={1 - 3 * (40 / 60) / 0.95 / 20}"
-"""The charge with which release 0.4.0 starts every `odc`: 20 kWh, less 40 minutes of its bus."""
+"""The starting charge of every `odc` in `quiet_jobs`: 20 kWh, less 40 minutes of its bus."""
 
 
 def _run(tree: Path, *arguments: str) -> tuple[dict[str, Any], float]:
@@ -66,25 +66,36 @@ def _run(tree: Path, *arguments: str) -> tuple[dict[str, Any], float]:
     return json.loads(output)["metrics"], sum(os.times()[2:4]) - before_s
 
 
-def show(console: Console) -> None:
-    """Print the speed of idle runs, and the delays that a quieter mesh must not lengthen."""
-    trees = (released_tree(LATEST), ROOT)
-    table = Table("measurement", f"release {LATEST}", "this commit", "ratio", box=None)
+def _idle_speed(tree: Path, constellation: str, seconds: int, craft: str) -> float:
+    """Return the simulated seconds per CPU second of an idle run with the source in `tree`."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "quiet.toml")
-        for label, (constellation, seconds, craft) in IDLE.items():
-            text = SCENARIO.format(constellation=constellation, seconds=seconds, craft=craft)
-            file.write_text(text)
-            old, new = (seconds / _run(tree, str(file))[1] for tree in trees)
-            _add_row(table, f"{label} (simulated seconds per CPU second)", old, new)
+        file.write_text(SCENARIO.format(constellation=constellation, seconds=seconds, craft=craft))
+        return seconds / _run(tree, str(file))[1]
+
+
+def show(console: Console) -> None:
+    """Print the speed of idle runs."""
+    table = Table("mesh", "simulated seconds per CPU second", box=None)
+    for label, case in IDLE.items():
+        table.add_row(label, f"{_idle_speed(ROOT, *case):.3g}")
+    console.print(table)
+
+
+def compare(console: Console) -> None:
+    """Print idle speeds and the delays of news and jobs, for the latest release and this commit."""
+    trees = (released_tree(LATEST), ROOT)
+    table = Table("measurement", f"release {LATEST}", "this commit", "ratio", box=None)
+    for label, case in IDLE.items():
+        old, new = (_idle_speed(tree, *case) for tree in trees)
+        _add_row(table, f"{label} (simulated seconds per CPU second)", old, new)
     runs = [[_run(tree, quiet_news.__file__, f"--seed={n}")[0] for n in SEEDS] for tree in trees]
     for metric, label in DELAYS.items():
         old, new = (mean(metrics[metric] for metrics in each) for each in runs)
         _add_row(table, f"{label} (simulated seconds)", old, new)
-    starts = zip(trees, ([], [SAME_START]), strict=True)
     runs = [
-        [_run(tree, quiet_jobs.__file__, f"--seed={n}", *start)[0] for n in SEEDS]
-        for tree, start in starts
+        [_run(tree, quiet_jobs.__file__, f"--seed={n}", SAME_START)[0] for n in SEEDS]
+        for tree in trees
     ]
     for metric, label in JOB_TIMES.items():
         old, new = (mean(metrics[metric] for metrics in each) for each in runs)

@@ -1,8 +1,8 @@
 """Question: how long do jobs take on satellites whose batteries limit their work?
 
 Method: jobs arrive at random satellites, with pauses in which idle nodes fall silent. The benchmark
-`quiet` runs this experiment under two releases with the same starting charge, so it uses only what
-both have.
+`quiet-releases` runs this experiment under two releases with the same starting charge, so it uses
+only what both have.
 
 Expectation: jobs take at most 5% longer than in the latest release.
 """

@@ -1,8 +1,8 @@
 """Question: how long do news, the repair of lost gossip and jobs take on nodes with batteries?
 
 Method: a satellite changes its labels after a quiet time, and in half of the trials another loses
-all gossip while the news spreads. Then four jobs run. The benchmark `quiet` runs this experiment
-under two releases, so it uses only what both have.
+all gossip while the news spreads. Then four jobs run. The benchmark `quiet-releases` runs this
+experiment under two releases, so it uses only what both have.
 
 Expectation: none of the three takes over 5% longer than in the latest release.
 """

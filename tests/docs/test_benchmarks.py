@@ -19,6 +19,17 @@ def test_every_subject_has_its_place() -> None:
     assert sorted(marks) == sorted(bench.SHOWS)
 
 
+@pytest.mark.parametrize("subject", bench.COMPARISONS)
+def test_a_comparison_of_releases_is_not_written(
+    subject: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(bench.COMPARISONS, subject, lambda _: pytest.fail("the benchmark ran"))
+    monkeypatch.setattr("sys.argv", ["bench", subject, "--write"])
+    with pytest.raises(SystemExit):
+        bench.main()
+    assert f"run {subject} without --write" in capsys.readouterr().err
+
+
 def test_a_table_is_shown_and_written_between_its_marks(tmp_path: Path) -> None:
     shown, page = io.StringIO(), tmp_path / "page.md"
     page.write_text("A\n<!-- make bench ARGS=sky -->\nold\n<!-- end -->\nB\n")
