@@ -7,7 +7,7 @@ async function drawDiagrams() {
     const { svg } = await mermaid.render(`diagram-${number}`, block.textContent);
     block.innerHTML = svg;
     // A white ground keeps the lines visible in the dark theme.
-    block.style.cssText = "background: white; padding: 0.5em; text-align: center";
+    block.style.cssText = "background: white; padding: 0.5em; display: flex; justify-content: center";
   }
 }
 
