@@ -381,7 +381,7 @@ def print_alternatives(answer: dict[str, Any], k: int) -> None:
 
 
 def _print_explanation(explanation: dict[str, Any]) -> None:
-    print_status("")
+    print_line("")
     columns: Columns = {
         "FROM": "from",
         "TO": "to",
@@ -458,7 +458,7 @@ def _print_timeline(answer: dict[str, Any]) -> None:
         "WHY": "why",
     }
     print_records(answer["changes"], columns, "no changes")
-    print_status("")
+    print_line("")
     print_fields(_timeline_summary(answer))
 
 
