@@ -43,9 +43,10 @@ def test_a_signal_within_trio_ends_the_run_and_leaves_trio_usable(function: str)
 @pytest.mark.parametrize("rest_s", [0, 30])
 def test_a_signal_within_a_finalizer_is_not_lost(rest_s: int) -> None:
     before = signal.getsignal(signal.SIGALRM), sys.unraisablehook
-    began = time.monotonic()
+    slept_s = 0
     with pytest.raises(Terminated, match="SIGTERM"), interruptible():
         SignalsWhenFreed()
         time.sleep(rest_s)
-    assert time.monotonic() - began < 30
+        slept_s = rest_s
+    assert slept_s == 0
     assert (signal.getsignal(signal.SIGALRM), sys.unraisablehook) == before

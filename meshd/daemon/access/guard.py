@@ -36,7 +36,7 @@ from protocols.errors import MeshError
 from protocols.types import NodeId
 
 _CLAIMED: tuple[Subject, ...] = ("service", "standing job", "model")
-"""The kinds of work that outlast the daemon's process, and have no user in their own records."""
+"""The kinds of work that outlast the daemon's process, and whose names a user claims."""
 
 
 class AccessGuard:

@@ -15,10 +15,9 @@ from meshd.daemon.handlers.job_outputs import refresh_lists
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_references import check_whole_id
 from meshd.daemon.handlers.job_retry import inspect_job
-from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
-from meshd.scheduler.jobs.outputs.census import output_folder
 from meshd.scheduler.jobs.removals import OutputsIn
 from meshd.scheduler.jobs.states import JobStatus, ResultRow
 from protocols.errors import MeshError

@@ -103,6 +103,11 @@ def next_attempt(
     return row, shards
 
 
+def output_folder(job: JobId, row: JobRow) -> str:
+    """Return the folder of the outputs of all attempts at a job, or "" if it publishes none."""
+    return f"{row.spec.publish}/{row.retry_of or job}" if row.spec.publish else ""
+
+
 def shard_folder(job: JobId, row: JobRow, shard: int) -> str:
     """Return the name under which every attempt at a publishing job publishes a shard's files."""
-    return f"{row.spec.publish}/{row.retry_of or job}/shard-{shard:04d}"
+    return f"{output_folder(job, row)}/shard-{shard:04d}"

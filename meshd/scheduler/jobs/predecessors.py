@@ -40,6 +40,7 @@ from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.attempts import output_folder
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.following import (
     LISTING_LOST,
@@ -52,7 +53,6 @@ from meshd.scheduler.jobs.outputs.census import (
     OutputCensus,
     as_outputs,
     listed_among,
-    output_folder,
 )
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.scheduler import Scheduler

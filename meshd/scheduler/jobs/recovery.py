@@ -33,7 +33,11 @@ from meshd.core.refusals import refusal
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.attempts import attempt_ids, attempt_number, next_attempt
+from meshd.scheduler.jobs.attempts import (
+    attempt_ids,
+    later_attempt_ids,
+    next_attempt,
+)
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
@@ -432,5 +436,5 @@ def _is_forgotten(found: FoundAttempt, latest: JobView) -> bool:
     if found.attempt == latest.job:
         is_other = row.retry_of is not None and found.ends_at not in (0, row.deadline)
         return is_other and (row.is_restored or is_void(latest))
-    later = list(attempt_ids(found.job))[attempt_number(latest) :]
+    later = later_attempt_ids(latest)
     return found.attempt in later and row.status not in (JobStatus.RUNNING, JobStatus.COMPLETED)

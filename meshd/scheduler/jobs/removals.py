@@ -22,12 +22,11 @@ from meshd.core import Effect, FilesWanted, Persist
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.attempts import attempt_ids, output_folder
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import parse_id
-from meshd.scheduler.jobs.outputs.census import output_folder
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.removal_log import RemovalLog, RemovedAttempt
 from meshd.scheduler.jobs.sink.sink import Sink

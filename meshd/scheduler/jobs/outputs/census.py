@@ -14,7 +14,6 @@ from meshd.network.files.listings import FileListings
 from meshd.network.files.outputs import parse_output_name
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.states import JobRow
 from protocols.cid import cid_of
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import MILLISECOND, Cid, Instant, JobId, NodeId
@@ -94,11 +93,6 @@ class OutputCensus:
         joined = {file.name: file for files in copies for file in files}
         copies.append(list(joined.values()))
         return listing == EMPTY_LISTING or any(listed_among(files, listing) for files in copies)
-
-
-def output_folder(job: JobId, row: JobRow) -> str:
-    """Return the folder of the outputs of all attempts at a job, or "" if it publishes none."""
-    return f"{row.spec.publish}/{row.retry_of or job}" if row.spec.publish else ""
 
 
 def shard_of(file: PublishedFile, folder: str) -> int | None:

@@ -16,14 +16,13 @@ from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.outputs.census import (
     FilesByNode,
     OutputCensus,
     as_outputs,
     listed_among,
-    output_folder,
     shard_named,
 )
 from meshd.scheduler.jobs.scheduler import Scheduler

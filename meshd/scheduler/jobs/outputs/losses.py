@@ -15,13 +15,12 @@ from meshd.core import Effect, FilesWanted
 from meshd.network.courier import Courier
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
-from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.coordinator.held_inputs import RETURN_NS
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.outputs.census import (
     EMPTY_LISTING,
     OutputCensus,
-    output_folder,
     shard_of,
 )
 from meshd.scheduler.jobs.scheduler import Scheduler

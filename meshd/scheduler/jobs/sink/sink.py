@@ -169,13 +169,6 @@ class Sink:
                 job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
                 self._add(JobId(job), int(shard), result_rows.decode(value))
 
-    def damaged_results(self) -> dict[JobId, dict[int, ResultRow]]:
-        """Return the results that are damaged beyond repair, by job and then by shard."""
-        jobs: dict[JobId, dict[int, ResultRow]] = {}
-        for job, shard in self._damaged():
-            jobs.setdefault(job, {})[shard] = self.rows[job, shard]
-        return jobs
-
     def _damaged(self) -> list[tuple[JobId, int]]:
         keys = {key for cid in self.holds.lost for key in self.holds.keys(OwnerKind.RESULT, cid)}
         return sorted(key for key in keys if self.is_damaged(self.rows[key]))
