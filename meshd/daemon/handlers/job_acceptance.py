@@ -155,6 +155,6 @@ def durability_warnings(view: JobView, durability: Durability) -> list[str]:
     elif view.row.spec.placement.operator:
         risk = "it may be lost until more nodes of its placement.operator can be reached"
     else:
-        risk = "it may be lost until more nodes can be reached"
+        risk = "it may be lost until more nodes that can guard it are within reach"
     advice = "use --strict to refuse that risk, or guardians = 1 in the job to accept it"
     return [f"{held}: {risk}; {advice}"]
