@@ -69,6 +69,8 @@ class BeaconPublisher:
         """Whether the node had no work when it published its last beacon."""
         self._forecast_expires_at: Instant = 0
         """The time until which other nodes may hold a forecast of this node."""
+        self._must_replace = False
+        """Whether other nodes still hold the beacon of this node's last shutdown."""
 
     @property
     def reports_power(self) -> bool:
@@ -82,8 +84,13 @@ class BeaconPublisher:
     def on_own(self, beacon: Beacon) -> None:
         """Take note of a beacon under this node's key, which may predate a restart.
 
-        Other nodes follow the forecast in such a beacon until this node replaces it.
+        Other nodes follow the forecast in such a beacon until this node replaces it. After the
+        beacon of a graceful shutdown, which offers no slots, they send no work. The next beacon is
+        then published even if it reports only the idle load.
         """
+        if not beacon.slots and self._last is not None and self._last.slots:
+            self._last = beacon
+            self._must_replace = True
         if beacon.forecast and beacon != self._last:
             self._last = beacon
             self._keep_until_end(beacon.forecast)
@@ -137,7 +144,9 @@ class BeaconPublisher:
         self._published_at = now
         self._was_idle = predict is not None
         left_ns = self._forecast_expires_at - now
-        return [Publish(current, max(BEACON_TTL_NS, left_ns), anew=left_ns > 0)]
+        anew = left_ns > 0 or self._must_replace
+        self._must_replace = False
+        return [Publish(current, max(BEACON_TTL_NS, left_ns), anew=anew)]
 
     def _keep_until_end(self, forecast: PowerForecast) -> None:
         """Make this and all later beacons live for as long as the one with `forecast` does."""
