@@ -53,7 +53,7 @@ _INVALID = {
     "certificate-not-yet": "is not valid yet; check the clocks",
     "certificate-expired": "has expired; check the clocks, or ask the operator to renew it",
 }
-"""What the refusal of a certificate says, for each code of `invalid_reason`."""
+"""The wording of a refusal, for each code of `invalid_reason`."""
 
 
 class RenewableExpiry(ProtocolError):
