@@ -230,8 +230,9 @@ def test_a_renewal_does_not_escape_a_revocation_that_only_a_relay_knows() -> Non
     world.run_for(3 * MINUTE)
     assert not is_linked(world, "b", "c")
     assert state(world, "c", "a") == ("refused", "certificate-revoked")
-    with pytest.raises(MeshError, match="certificate-revoked"):
+    with pytest.raises(MeshError, match="was revoked") as refusal:
         world.node("a").renewals.check(sealed, world.now)
+    assert refusal.value.code == "certificate-revoked"
 
 
 def test_a_renewal_that_waits_is_not_handed_to_a_node_that_was_revoked_meanwhile() -> None:
