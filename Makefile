@@ -22,7 +22,7 @@ JS := tests/interop/node_modules/.package-lock.json
 MERMAID := build/mermaid/mermaid.min.js
 MERMAID_VERSION := 11.17.2
 
-.PHONY: help setup install uninstall run test test-long test-extended test-macos check bench sim lock clean swarm mutants soak long interop docs page pictures
+.PHONY: help setup install uninstall run test test-long test-extended test-macos check check-style check-types bench sim lock clean swarm mutants soak long interop docs page pictures
 
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -70,10 +70,14 @@ $(JS): tests/interop/package-lock.json
 	cd tests/interop && npm ci --loglevel=error
 	touch $@
 
-check: $(READY) ## Check format, lint, types, import contracts and the wording of the source
+check: check-style check-types ## Check format, lint, types, import contracts and the wording of the source
+
+check-types: $(READY)
+	$(BIN)/mypy
+
+check-style: $(READY)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m pytest tests/tidy
 
