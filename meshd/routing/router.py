@@ -453,14 +453,15 @@ class Router(ABC):
         site = directory.site(node)
         if self.plan is None or site is None or not (self._vacated_sites or directory.verdicts):
             return False
-        peers = self.peers_of(node, now)  # These include the far ends of standing links.
-        has_lost_one = bool(peers) and all(map(directory.is_gone, peers))
+        has_lost_one = False
         for contact in self.plan.contacts_of(site).ending_after(now):
             peer = directory.node_at(contact.peer)
             if peer is not None and not directory.is_gone(peer):
                 return False
             was_member = peer is not None or self.plan.names[contact.peer] in self._vacated_sites
             has_lost_one |= was_member and contact.begin <= now
+        peers = self.peers_of(node, now)  # These include the far ends of standing links.
+        has_lost_one |= bool(peers) and all(map(directory.is_gone, peers))
         return has_lost_one and self.predict(self._me, node, now) is None
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
