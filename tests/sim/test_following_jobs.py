@@ -6,11 +6,14 @@ import pytest
 
 from meshd.core import JobCancelled, JobForgotten, JobRetried
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
+from meshd.scheduler.jobs.coordinator.conditions import Conditions
+from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from meshd.scheduler.jobs.replicated_rows import RecordCheck
 from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.placement.wait import Awaited
 from protocols.cid import cid_of
 from protocols.files import OutputFile
-from protocols.jobspec import JobSpec, OutputsOf, PlacementSpec, ShardSpec, StageSpec
+from protocols.jobspec import JobSpec, Limits, OutputsOf, PlacementSpec, ShardSpec, StageSpec
 from protocols.recovery import RecordPage
 from protocols.types import HOUR, MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import expected_outputs
@@ -164,6 +167,43 @@ def test_a_waiting_job_survives_the_loss_of_the_coordinator_of_both_jobs():
     world.run_for(2 * SECOND)
     world.kill("a")
     assert_took_all(ended(world, second), job)
+
+
+@long
+@pytest.mark.parametrize("sink", ["a", "d"])
+def test_a_chain_waits_for_its_lost_sink_only_once(sink):
+    world = mesh()
+    keys = {"sink": world.host(sink).id, "strict_ns": 5 * SECOND}
+    job = first(world, estimate_s=3, sink=keys["sink"])
+    second = follow(world, job, publish="q", **keys)
+    third = follow(world, second, **keys)
+    world.run_for(2 * SECOND)
+    world.kill(sink)
+    view = ended(world, third, 10 * MINUTE)
+    assert_took_all(view, second, "q")
+    assert view.row.ended_at - world.job(job).row.ended_at < LOST_NS
+
+
+@long
+def test_a_follower_waits_in_full_for_a_sink_that_is_lost_a_second_time():
+    world = mesh()
+    sink = world.host("d").id
+    job = first(world, estimate_s=100, deadline_s=900, limits=Limits(wall_s=200))
+    second = follow(world, job, sink=sink)
+    world.kill("d")
+    world.run_for(3 * MINUTE)
+    world.restart("d")
+    world.run_for(MINUTE)
+    assert world.job(job).row.status is JobStatus.RUNNING
+    world.kill("d")
+    lost_at = world.now
+    ended(world, job)
+    world.run_for(5 * SECOND)
+    scheduler = world.node("a").scheduler
+    waits = Conditions(scheduler.coordinator, scheduler.loads, lambda _: [], 1, world.now)
+    wait = waits.of_job(scheduler.coordinator.store.jobs[second])
+    assert (wait.reason, wait.node) == (Awaited.MISSING_SINK, sink)
+    assert lost_at + LOST_NS <= wait.until <= ended(world, second).row.ended_at
 
 
 @long

@@ -40,6 +40,7 @@ PHRASES = {
     Awaited.PUBLICATION: "{node} to publish its files",
     Awaited.SECOND_HOLDER: "a second holder to copy its files from {node}",
     Awaited.SINK: "{node} to store its result",
+    Awaited.MISSING_SINK: "its sink {node} to return or to be replaced",
 }
 """The words that follow "waits for". Those for a slot, a pass and storage are composed."""
 

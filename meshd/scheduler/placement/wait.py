@@ -37,6 +37,7 @@ class Awaited(StrEnum):
     PUBLICATION = "publication"
     SECOND_HOLDER = "second-holder"
     SINK = "sink"
+    MISSING_SINK = "missing-sink"
 
 
 class Wait(NamedTuple):

@@ -24,7 +24,13 @@ from meshd.scheduler.placement.queue_forecast import NodeRun, QueueForecast, Row
 from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.types import Instant, JobId
 
-LASTING = (Awaited.SECOND_HOLDER, Awaited.INPUT_HOLDER, Awaited.CLAIM, Awaited.OUTAGE)
+LASTING = (
+    Awaited.SECOND_HOLDER,
+    Awaited.INPUT_HOLDER,
+    Awaited.CLAIM,
+    Awaited.OUTAGE,
+    Awaited.MISSING_SINK,
+)
 """The waits of a row that are also reported for its job, if no other row runs or is queued."""
 
 
@@ -151,6 +157,8 @@ class Conditions:
 
     def _without_node(self, job: ActiveJob, number: int) -> Wait:
         """Return the wait of a row that no node would take, and the first that may do so later."""
+        if job.state is JobState.AWAITING_SINK:
+            return Wait(Awaited.MISSING_SINK, job.sink, job.state_until)
         if outage := self._outage(job.name, job.spec_of(number).stage):
             return outage
         history = job.watches[number].setbacks

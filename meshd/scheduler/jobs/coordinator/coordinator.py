@@ -663,8 +663,8 @@ class JobCoordinator:
         effects: list[Effect] = []
         if START_KEY in rows and job.name in self.store.followers:
             effects = self._starts.apply(job, rows, now)
-            job = self.store.jobs[job.name]
-            self._sink_failover.review(job, now)
+            waiting, job = job, self.store.jobs[job.name]
+            self._sink_failover.on_started(waiting, job, now)
         for number, sink in sinks_of(rows).items():
             if number > len(job.row.sinks):
                 effects += self._sink_failover.switch_sink(job, sink, now)

@@ -2,7 +2,7 @@
 
 A sink is missing if it is gone, or if it leaves results unanswered where nobody could report it as
 gone. Either way the job is AWAITING_SINK for `LOST_NS`, and then replaces a sink that is still
-missing.
+missing. For a following job, the time before its start counts too.
 """
 
 from __future__ import annotations
@@ -48,6 +48,8 @@ class SinkFailover:
 
     def review(self, job: ActiveJob, now: Instant, *, is_declared_gone: bool = False) -> None:
         """Begin or end the wait for a job's sink, according to what this node knows now."""
+        if job.state is JobState.FOLLOWING:
+            job.on_sink_verdict(now, is_gone=self._router.directory.is_gone(job.sink))
         if not job.allows(JobEvent.SINK_MISSED):
             return
         lost_ns = self._router.pace.stretch(LOST_NS)
@@ -57,6 +59,13 @@ class SinkFailover:
             job.on_sink_missed(max(since + lost_ns, now + ANSWER_NS))
         elif job.allows(JobEvent.SINK_FOUND):
             job.apply(JobEvent.SINK_FOUND)
+
+    def on_started(self, waiting: ActiveJob, job: ActiveJob, now: Instant) -> None:
+        """Review the sink of a following job, which has just replaced `waiting`."""
+        self.review(job, now)
+        if job.state is JobState.AWAITING_SINK and waiting.sink_gone_at is not None:
+            replace_at = waiting.sink_gone_at + self._router.pace.stretch(LOST_NS)
+            job.on_sink_missed(max(replace_at, now + ANSWER_NS))
 
     def on_heard(self, job: ActiveJob, now: Instant) -> None:
         """Record a message from a job's sink."""
