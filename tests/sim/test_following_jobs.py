@@ -9,6 +9,7 @@ from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from meshd.scheduler.jobs.replicated_rows import RecordCheck
+from meshd.scheduler.jobs.source_names import input_label
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.placement.wait import Awaited
 from protocols.cid import cid_of
@@ -80,6 +81,7 @@ def test_a_pattern_narrows_the_outputs_and_must_match_one():
     none = follow(world, job, "*.png")
     view = ended(world, follow(world, job, "**/shard-0001.*"))
     assert view.row.following.files == (f"p/{job}/shard-0001.npz",)
+    assert input_label(view.row, 0) == f"b:p/{job}/shard-0001.npz"
     assert ended(world, none).row.code == "no-outputs"
 
 

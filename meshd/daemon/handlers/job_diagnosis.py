@@ -8,6 +8,7 @@ from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistor
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
+from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.job import DISPLACED, PREEMPTED
 
@@ -74,14 +75,13 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
     """Return why a job cannot get one of its published inputs, or "" if that is not its trouble."""
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
-    names = view.row.input_names
     for index, (shard, row) in enumerate(zip(view.row.spec.shards, view.rows, strict=False)):
         if not shard.held_by or row.phase in (Phase.FINISHED, Phase.DELIVERED):
             continue
         if view.row.code not in ("", "deadline", "holder-gone", row.code):
             continue
         node = directory.name_of(shard.held_by)
-        file = f"the input of shard {index} ({names[index] if names else shard.input})"
+        file = describe_input(view.row, index)
         if row.code == "blob-missing" and shard.input and shard.input in row.message:
             return f"{file} is no longer on {node}: it was removed or replaced, or was damaged"
         if directory.is_gone(shard.held_by) and row.code in ("", "holder-gone", *INPUT_ERRORS):

@@ -77,7 +77,7 @@ from meshd.scheduler.jobs.attempts import (
 from meshd.scheduler.jobs.coordinator.job_log import LogLine
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.identity import given_id, is_void
-from meshd.scheduler.jobs.source_names import source_name
+from meshd.scheduler.jobs.source_names import input_label, source_name
 from meshd.scheduler.jobs.states import (
     JobRow,
     JobStatus,
@@ -550,7 +550,6 @@ class JobsApi(JobResults):
         if wait and wait.reason == Awaited.SECOND_HOLDER:  # Its end cannot be predicted.
             expected_at = None
         spec = view.row.spec
-        names = view.row.input_names or ()
         row = shard.row
         job = self._scheduler.coordinator.store.jobs.get(view.job)
         directory = self._context.node.router.directory
@@ -572,7 +571,7 @@ class JobsApi(JobResults):
             message=row.message,
             wall_ms=round((failed_run or row).wall_ns / MILLISECOND, 3),
             output=row.output,
-            input=names[shard.shard] or None if shard.shard < len(names) else None,
+            input=input_label(view.row, shard.shard) or None,
             source=source_name(view.row, shard.shard) or None,
             failed=view.has_failed(shard.index),
             next_pass=next_pass,

@@ -51,6 +51,24 @@ def held_label(node_name: str, name: str) -> str:
     return f"{node_name.replace(':', '-')}:{name}"
 
 
+def input_label(row: JobRow, shard: int) -> str:
+    """Return the name by which a user knows a shard's input, or "" if it has none.
+
+    A predecessor's output that descends from no file is shown under its published name.
+    """
+    labels = row.input_names or ()
+    label = labels[shard] if shard < len(labels) else ""
+    files = row.following.files if row.following else ()
+    has_only_node = label.endswith(":") and label.count(":") == 1
+    return label + files[shard] if has_only_node and shard < len(files) else label
+
+
+def describe_input(row: JobRow, shard: int) -> str:
+    """Return words such as "the input of shard 3 (sat:a.tif)" for a message."""
+    name = input_label(row, shard) or row.spec.shards[shard].input
+    return f"the input of shard {shard} ({name})"
+
+
 def _sources(spec: JobSpec, labels: tuple[str, ...]) -> list[str]:
     """Return the source name of each shard of a job."""
     # Two names are enough to know that a shard has several sources.

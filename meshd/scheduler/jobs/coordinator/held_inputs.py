@@ -10,6 +10,7 @@ from __future__ import annotations
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.job import Input
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -112,11 +113,9 @@ class HeldInputs:
 
     def describe_loss(self, job: ActiveJob, number: int) -> str:
         """Return the message of a shard that fails with `HOLDER_GONE`, which names its file."""
-        shard = job.shard_of(number)
         own = job.spec_of(number)
-        names = job.row.input_names
         assert own.held_by
         holder = self._router.directory.name_of(own.held_by)
-        file = names[shard] if names else own.input
+        file = describe_input(job.row, job.shard_of(number))
         absence = self._router.directory.describe_absence(own.held_by)
-        return f"the input of shard {shard} ({file}) is only on {holder}, which {absence}"
+        return f"{file} is only on {holder}, which {absence}"

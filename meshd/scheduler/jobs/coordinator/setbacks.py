@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
+from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from protocols import abilities
 from protocols.job import SUPERSEDED
@@ -292,8 +293,7 @@ def name_of_blob(job: ActiveJob, number: int, cid: Cid) -> str:
     work = job.row.spec.work(shard)
     index = job.shard_of(number)
     if cid == shard.input:
-        names = job.row.input_names
-        return f"the input of shard {index} ({(names and names[index]) or cid})"
+        return describe_input(job.row, index)
     if cid == job.shards[number].output:
         return f"the output of shard {index}"
     if cid == work.model:
