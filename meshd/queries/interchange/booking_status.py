@@ -27,8 +27,12 @@ _NOT_RENTED = (
 
 
 def denies_rental(status: str) -> bool:
-    """Return whether a further status of a row speaks against booking its pass."""
-    return bool(re.search("(?i)cancel|reject|fail|declin|denied|refus|withdr", status))
+    """Return whether a further status of a row speaks against booking its pass.
+
+    Not all of `_NOT_RENTED` do: an antenna may be "available", and an invoice "pending".
+    """
+    denials = "cancel|reject|fail|declin|denied|refus|withdr|abort|delet|expired|unavailable"
+    return bool(re.search(denials, fold(status)))
 
 
 def use_of(status: str) -> RowUse:

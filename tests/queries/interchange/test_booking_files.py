@@ -59,6 +59,14 @@ def test_a_doubtful_row_is_refused_with_its_line(row, reason):
     assert not found.rows
 
 
+@pytest.mark.parametrize("word", ["Rejected", "ABORTED", "deleted", "Expired", "Unavailable"])
+def test_a_further_status_can_refuse_a_scheduled_pass(word):
+    row = "Oslo,a,2026-07-06 12:00,2026-07-06 12:10,SCHEDULED"
+    found = read(f"station,satellite,start,end,status,order status\n{row},{word}\n{row},pending\n")
+    assert [each.reason for each in found.refused] == [f"its order status is {word!r}"]
+    assert [each.line for each in found.rows] == [3]
+
+
 def test_unused_columns_are_named():
     text = "station,satellite,start,end,band\nOslo,a,2026-07-06 12:00,2026-07-06 12:10,X"
     assert read(text).warnings == ("f: columns that are not used: band",)
