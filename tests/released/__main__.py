@@ -7,6 +7,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import trio
@@ -52,6 +54,7 @@ def write(folder: Path) -> None:
         (Path(recordings) / "London.rec").rename(folder / "London.rec")
     (folder / "refusals.rec").write_bytes(record_refusals(installed_version()))
     write_home(folder / "home")
+    write_pipeline_home(folder / "pipeline-home")
     write_own_algorithms(folder / "own-algorithms")
     (folder / "experiments").mkdir()
     for script in EXPERIMENTS.glob("[a-z]*.py"):
@@ -78,17 +81,32 @@ def write_home(target: Path) -> None:
     It has a served model, an exposed port, a small blob, a published file, and a standing job whose
     result for that file has not been released.
     """
+    with daemon_frozen_into(target) as home:
+        command("serve", str(DIGITS / "digits.onnx"), home=home)
+        command("expose", "8080", home=home)
+        command("blob", "put", str(HERE / "three.toml"), home=home)
+        mesh = Mesh(home)
+        mesh.start_standing("shout", Job(command=["tr", "a-z", "A-Z"]), "notes/*", ["frozen"])
+        mesh.publish("notes/1", b"before")
+        next(mesh.follow("shout"))
+
+
+def write_pipeline_home(target: Path) -> None:
+    """Write a home with a job that has published its outputs, and one that has followed it."""
+    with daemon_frozen_into(target) as home:
+        mesh = Mesh(home)
+        mesh.run(Job(command=["echo", "tile {shard}"], shards=2, publish="tiles"), "cut")
+        mesh.run(Job(command=["tr", "a-z", "A-Z"], outputs_of="cut"), "shout")
+
+
+@contextmanager
+def daemon_frozen_into(target: Path) -> Iterator[Path]:
+    """Yield the home of a running daemon, then stop the daemon and copy its home to `target`."""
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch, "home")
         command("up", "--name", "frozen", "--allow-command", "--detach", home=home)
         try:
-            command("serve", str(DIGITS / "digits.onnx"), home=home)
-            command("expose", "8080", home=home)
-            command("blob", "put", str(HERE / "three.toml"), home=home)
-            mesh = Mesh(home)
-            mesh.start_standing("shout", Job(command=["tr", "a-z", "A-Z"]), "notes/*", ["frozen"])
-            mesh.publish("notes/1", b"before")
-            next(mesh.follow("shout"))
+            yield home
         finally:
             command("down", home=home)
         shutil.copytree(home, target, ignore=shutil.ignore_patterns(*TRANSIENT))

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
-from meshd.client import Mesh
+from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from protocols.cid import cid_of
@@ -61,7 +61,7 @@ operators as objects. The answers are those of then; the description is made fro
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
     frozen = {path.name for path in RELEASES}
-    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"}
+    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"}
     assert installed_version() in frozen or ".dev" in installed_version()
 
 
@@ -149,6 +149,25 @@ def test_a_home_keeps_all_that_its_daemon_stored(frozen: Path, tmp_path: Path):
         check_holds(home, frozen, upload=cid_of(small))
         if frozen.parent.name not in BEFORE_V4:
             check_standing_job(mesh)
+    finally:
+        command("down", home=home)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "frozen",
+    sorted(Path(__file__).parent.glob("*/pipeline-home")),
+    ids=lambda path: path.parent.name,
+)
+def test_a_stored_pipeline_can_be_followed_and_reused(frozen: Path, tmp_path: Path):
+    home = shutil.copytree(frozen, tmp_path / "home")
+    (home / "identity.key").chmod(0o600)
+    up(home)
+    try:
+        mesh = Mesh(home)
+        again = Job(command=["tr", "a-z", "A-Z"], outputs_of="cut", reuse="shout")
+        assert mesh.run(again, "again") == [b"TILE 0\n", b"TILE 1\n"]
+        assert mesh.job("again")["reused"] == 2
     finally:
         command("down", home=home)
 
