@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 from meshd.base.distribution import installed_version
-from meshd.client import Mesh
+from meshd.client import Job, Mesh
 from meshd.client.connection import Client
+from meshd.client.standing import standing_path
 from tests.cli.conftest import meshd
 from tests.patience import HUNG_S, until
 from tests.released.mixed_mesh import RELEASES, ROOT, released_tree
@@ -84,7 +85,8 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
     """Move each machine to a release while jobs run, and return the sink of each job.
 
     One job cannot end before the last machine has moved. Each machine also accepts a short job
-    just before its daemon stops. The second machine uses `meshd restart`.
+    just before its daemon stops, when every machine publishes a file for the standing job. The
+    second machine uses `meshd restart`.
     """
     gate = machines[0].home.parent / label
     sinks = {f"{label}-long": machines[2]}
@@ -93,6 +95,8 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
         job = f"{label}-{machine.name}"
         sinks[job] = machines[number - 1]
         machine.submit(job, sinks[job], "sleep 1")
+        for camera in machines:
+            Mesh(camera.home).publish(f"raw/{job}", f"{job} {camera.name}".encode())
         if number == 1:
             machine.install(tree)
             machine.run("restart")
@@ -107,8 +111,18 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
     return sinks
 
 
+def check_standing_results(home: Path, files: list[bytes]) -> None:
+    """Check that the standing job has delivered one copy of each file."""
+    client = Client(home)
+    path = standing_path("copy", "/results")
+    until(lambda: len(client.get(path)["results"]) >= len(files), 120)
+    assert sorted(client.blob(row["cid"]) for row in client.get(path)["results"]) == sorted(files)
+
+
 def test_jobs_in_flight_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]) -> None:
     sinks: dict[str, Machine] = {}
+    copy = Job(command=["sh", "-c", "sleep 1; cat"])
+    Mesh(machines[0].home).start_standing("copy", copy, "raw/*", list("abc"))
     for tree, version, label in (
         (ROOT, installed_version(), "upgrade"),
         (released_tree(LATEST), RELEASES[LATEST].reported, "rollback"),
@@ -118,6 +132,8 @@ def test_jobs_in_flight_survive_a_rolling_upgrade_and_a_rollback(machines: list[
             expected = "".join(f"{job} {n}\n" for n in range(SHARDS))
             words = ("job", "result", job)
             until(lambda w=words, s=sink, e=expected: meshd(*w, home=s.home).out == e, 120)
+        files = [f"{job} {name}".encode() for job in sinks if "long" not in job for name in "abc"]
+        check_standing_results(machines[0].home, files)
     for machine in machines:
         log = (machine.home / "daemon.log").read_text(encoding="utf-8")
         assert [word for word in ("Traceback", "row-set-aside", "bad-") if word in log] == []
