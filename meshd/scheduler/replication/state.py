@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -66,7 +66,7 @@ class HardState(LastFieldOptional, frozen=True):
 
     It is `NO_STATE` if the node has proved that it never acknowledged any.
     """
-    is_provisional: Literal[True] | None = None
+    is_provisional: bool | None = None
     """True if this node had no record when it stored `held`, and has not been admitted since."""
 
     @property
