@@ -207,7 +207,7 @@ def _print_published(job: str, files: list[dict[str, Any]]) -> None:
 
 def _describe_holders(file: dict[str, Any]) -> str:
     if file["state"] == "lost":
-        return "lost: no holder is in the mesh"
+        return "lost: every holder is gone"
     return ", ".join(file["holder_names"]) or str(file["state"])
 
 
