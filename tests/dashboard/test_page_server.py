@@ -72,6 +72,7 @@ def test_a_read_token_sees_and_cannot_touch(home: Path) -> None:
     assert {page.post(path).status_code for path in ("/v1/stop", "/job-files", "/session")} == {403}
 
 
+@pytest.mark.long
 def test_the_token_on_a_browsers_command_line_works_once(home: Path, tmp_path: Path) -> None:
     meshd("dashboard", home=home, BROWSER=f"sh -c 'echo $0 >{tmp_path}/asked' %s")
     page = client_of((tmp_path / "asked").read_text().strip())
@@ -137,6 +138,7 @@ def test_a_reader_gets_the_bars_that_changed() -> None:
     ) == [(1, "a", 3, "moved"), (1, "b", 4, "cancelled"), (2, "a", 4, "cancelled")]
 
 
+@pytest.mark.long
 def test_top_fits_the_screen_with_trouble_first(home: Path) -> None:
     now = meshd("top", "--json", home=home).json
     now["nodes"] = [*now["nodes"] * 99, now["nodes"][0] | {"name": "lost", "state": "gone"}]

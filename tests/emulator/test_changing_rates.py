@@ -100,6 +100,7 @@ def test_the_loss_and_delay_of_disturb_meet_the_packets_that_leave_during_it() -
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_a_packet_meets_the_state_that_a_distant_relay_has_when_it_arrives() -> None:
     cables = [cable("ab", light="6s"), cable("bc"), cable("cd")]
     timeline = [{"do": "disturb", "nodes": "d", "loss": 1, "for": "5s"}]

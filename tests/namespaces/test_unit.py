@@ -21,7 +21,7 @@ pytestmark = NEEDS_NAMESPACES
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
-@pytest.mark.parametrize("scope", ["--user", "--system"])
+@pytest.mark.parametrize("scope", ["--user", pytest.param("--system", marks=pytest.mark.extended)])
 def test_a_unit_starts_on_a_fresh_read_only_machine(scope: str, tmp_path: Path) -> None:
     home, file = tmp_path / "my 100% $home", tmp_path / "meshd.service"
     file.write_text(meshd("unit", *{scope} - {"--user"}, home=home, MESHD_NAME="the gate").out)

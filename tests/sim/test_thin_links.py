@@ -191,7 +191,9 @@ def test_a_full_piece_for_an_earlier_release_outlives_its_transmission_and_is_se
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("rate_bps", "count"), [(9_600, 0), (32e3, 1)])
+@pytest.mark.parametrize(
+    ("rate_bps", "count"), [pytest.param(9_600, 0, marks=pytest.mark.extended), (32e3, 1)]
+)
 def test_no_guardian_is_chosen_behind_a_link_that_heartbeats_would_fill(
     rate_bps: float, count: int
 ) -> None:

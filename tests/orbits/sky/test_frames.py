@@ -38,6 +38,7 @@ def test_celestial_frames_against_astropy() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_earth_fixed_frames_against_astropy_without_polar_motion() -> None:
     at = T0 + np.arange(5, dtype=np.int64) * HOUR
     states = sgp4_states(LOW, at)
