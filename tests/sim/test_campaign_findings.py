@@ -33,6 +33,7 @@ FINDINGS = {
     "shard-of-a-job-removed-at-its-last-guardian": "the guardian releases the shard",
     "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
     "removal-queued-behind-a-follower": "the predecessor is not removed",
+    "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
 }
 """The name of each stored scenario, and what it shows."""
 

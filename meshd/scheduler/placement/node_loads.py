@@ -179,20 +179,18 @@ class LoadTable:
         self._without_forecasts = None
         if idle is not None:
             self._idle_changes[author] = (idle, issued_at)
+            self._lift_suspension(author, issued_at)
         elif author not in self._roster.beacons:
             self._idle_changes.pop(author, None)
 
     def on_beacon(self, author: NodeId, beacon: Beacon, issued_at: Instant) -> None:
-        """Record a node's load beacon, and lift its suspension if the beacon was issued
-        after it.
-        """
+        """Record a node's load beacon."""
         self._reassess(author)
         load = self._loads.get(author)
         sent = load.sent.items() if load else ()
         later = {shard: entry for shard, entry in sent if entry[0] > issued_at}
         self._loads[author] = NodeLoad(beacon, issued_at, later)
-        if self._suspended.get(author, issued_at) < issued_at:
-            del self._suspended[author]
+        self._lift_suspension(author, issued_at)
         if beacon.queued and author != self._me:
             self.queues_begun += author not in self.queues
             self.queues[author] = (beacon.queued, issued_at)
@@ -258,9 +256,13 @@ class LoadTable:
             self._reassess(node)
 
     def suspend(self, node: NodeId, now: Instant) -> None:
-        """Stop placing work on a node that did not answer, until it publishes a new beacon."""
+        """Stop placing work on a node that did not answer, until it reports its load again."""
         self._reassess(node)
         self._suspended[node] = now
+
+    def _lift_suspension(self, node: NodeId, reported_at: Instant) -> None:
+        if self._suspended.get(node, reported_at) < reported_at:
+            del self._suspended[node]
 
     def penalize(self, node: NodeId, now: Instant) -> None:
         """Stop placing work on a node for a while because its result was outvoted in
