@@ -112,10 +112,13 @@ class JobSurvival:
         since = min((log.at for log in logs), default=0)
         # A guardian that never received the job may vote only if it has not restarted.
         restarted = {name for at, _, name in self._recorder.lives if at >= since}
+        # A strict submission may be cut short before its guardians are admitted to vote.
+        is_unaccepted = bool(logs) and not any(log.reports["accepted"] for log in logs)
         voters = [
             host
             for host in intact
-            if states[host.id].acknowledged is not None or host.name not in restarted
+            if states[host.id].acknowledged is not None
+            or not (is_unaccepted or host.name in restarted)
         ]
         has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
         return has_files and newest.is_majority({host.id for host in voters})

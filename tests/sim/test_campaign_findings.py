@@ -34,6 +34,7 @@ FINDINGS = {
     "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
     "removal-queued-behind-a-follower": "the predecessor is not removed",
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
+    "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
 }
 """The name of each stored scenario, and what it shows."""
 
