@@ -187,7 +187,7 @@ class QuietGaps(Invariant):
                 if not self._has_crashed:
                     self._offend(RERUN, host, effect, now)
                 self._note_former_holder(host, effect)
-            case ReportJob(what="replaced", code="expired") if not self._may_lose_offers:
+            case ReportJob(what="replaced", code="expired") if not self._may_expire(host, now):
                 self._offend(EXPIRY, host, effect, now)
             case ReportJob(what="replaced", code="overtaken"):
                 self.reached["a second copy was overtaken by the first"] += 1
@@ -196,6 +196,10 @@ class QuietGaps(Invariant):
             case PayloadLost(packet=packet, port=port) if port in SCHEDULER_PORTS:
                 if not host.running.router.directory.is_gone(effect.destination):
                     self._count(host, effect.destination, packet, now)
+
+    def _may_expire(self, host: Host, now: Instant) -> bool:
+        """Return whether a node's offer may expire now for another reason than a late pass."""
+        return self._may_lose_offers or self._passes.is_in_cancelled_pass(host, now)
 
     def _note_former_holder(self, host: Host, report: ReportJob) -> None:
         holder = report.node and self._hosts.get(report.node)

@@ -118,6 +118,8 @@ class PassLog:
 
         The plans themselves are not kept, because a long run has a new one every day.
         """
+        self._cancelled: dict[NodeId, list[tuple[Instant, Instant]]] = {}
+        """The coming passes of each node that a new version of the sky has removed."""
 
     def on_setup(self, host: Host, event: Event, now: Instant) -> None:
         """Record that a node has started, or has been given a plan."""
@@ -127,9 +129,26 @@ class PassLog:
             if plan is not event.plan:
                 self._plans[host.id] = now, event.plan
                 self._keep_passes(host, plan, since, now)
+                if plan.sky_digest != event.plan.sky_digest:
+                    self._note_cancelled(host, plan, event.plan, now)
         else:
             self._since[host.id] = {}
             self._starts.setdefault(host.id, []).append(now)
+
+    def _note_cancelled(self, host: Host, old: ContactPlan, new: ContactPlan, now: Instant) -> None:
+        site = old.site_of(host.config.site)
+        for peer in {each.peer for each in old.contacts_of(site)} if site is not None else ():
+            kept = predicted_passes(new, host.config.site, old.names[peer])
+            self._cancelled.setdefault(host.id, []).extend(
+                (begin, finish)
+                for begin, finish in _passes(old, site, peer)
+                if now < begin and not any(start < finish and begin < end for start, end in kept)
+            )
+
+    def is_in_cancelled_pass(self, host: Host, now: Instant) -> bool:
+        """Return whether a node would be in a pass now, had a version not removed it."""
+        passes = self._cancelled.get(host.id, ())
+        return any(begin <= now < finish + PASS_TOLERANCE_NS for begin, finish in passes)
 
     def _keep_passes(self, host: Host, plan: ContactPlan, since: Instant, until: Instant) -> None:
         site = plan.site_of(host.config.site)

@@ -35,6 +35,7 @@ FINDINGS = {
     "removal-queued-behind-a-follower": "the predecessor is not removed",
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
+    "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
 }
 """The name of each stored scenario, and what it shows."""
 
