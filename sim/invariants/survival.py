@@ -20,7 +20,7 @@ from meshd.scheduler.jobs.attempts import later_attempt_ids
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
-from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
+from meshd.scheduler.jobs.replicated_rows import JOB_KEY, founders_of, job_row_from
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.children import CHILD_MARK
@@ -112,13 +112,14 @@ class JobSurvival:
         since = min((log.at for log in logs), default=0)
         # A guardian that never received the job may vote only if it has not restarted.
         restarted = {name for at, _, name in self._recorder.lives if at >= since}
-        # A strict submission may be cut short before its guardians are admitted to vote.
+        # A strict submission may be cut short before any candidate could prove that.
         is_unaccepted = bool(logs) and not any(log.reports["accepted"] for log in logs)
+        proved = {node for host in intact for node in founders_of(_replicated_rows(host, job))}
         voters = [
             host
             for host in intact
             if states[host.id].acknowledged is not None
-            or not (is_unaccepted or host.name in restarted)
+            or (host.name not in restarted and (host.id in proved or not is_unaccepted))
         ]
         has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
         return has_files and newest.is_majority({host.id for host in voters})
@@ -338,12 +339,16 @@ def is_run_of(name: JobId, job: JobId) -> bool:
     return parse_id(parent).first == (own.stem if is_child else own.first)
 
 
-def _has_files(host: Host, job: JobId) -> bool:
-    """Return whether a guardian has the job's files, or needs none because the job has ended."""
+def _replicated_rows(host: Host, job: JobId) -> dict[str, bytes]:
     prefix = f"{GUARD_ROW}{job}/"
-    rows = {
+    return {
         key.removeprefix(prefix): row for key, row in host.rows.items() if key.startswith(prefix)
     }
+
+
+def _has_files(host: Host, job: JobId) -> bool:
+    """Return whether a guardian has the job's files, or needs none because the job has ended."""
+    rows = _replicated_rows(host, job)
     if f"{JOB_KEY}0" not in rows:
         return False
     cids = () if END_KEY in rows else job_row_from(rows).spec.cids
