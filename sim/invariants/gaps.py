@@ -92,6 +92,8 @@ class QuietGaps(Invariant):
         """The time and the details of the first offence, by property and by suspect, if any."""
         self._may_lose_offers = False
         """Whether a node has crashed, or a drained one has refused to relay a packet."""
+        self._cut_off: set[tuple[NodeId, NodeId]] = set()
+        """The sources and destinations whose latest packet a drained node has refused to relay."""
         self._passes = PassLog()
         self._former: dict[tuple[NodeId, JobId, int], Host] = {}
         """The coordinator of each shard that a node still holds, although its lease has expired."""
@@ -110,8 +112,8 @@ class QuietGaps(Invariant):
             return
         if self._fault_at is None and self._shows_fault(host, node, step):
             self._fault_at = local_time
-        if node.is_drained and isinstance(step.message, Packet):
-            self._may_lose_offers |= step.message.destination != host.id
+        if isinstance(step.message, Packet):
+            self._on_packet(host, step.message)
         if type(step.message) is Hello or _ended_links(step):
             self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
@@ -126,6 +128,13 @@ class QuietGaps(Invariant):
         self._track_silent_nodes(step.now)
         if type(event) is TimerFired:
             self._after_timer(host, node, local_time)
+
+    def _on_packet(self, host: Host, packet: Packet) -> None:
+        if packet.destination == host.id:
+            self._cut_off.discard((packet.source, packet.destination))
+        elif host.running.is_drained:
+            self._cut_off.add((packet.source, packet.destination))
+            self._may_lose_offers = True
 
     def _after_timer(self, host: Host, node: Node, now: Instant) -> None:
         if self._fault_at is None and not self._has_crashed:  # Later offences are excused.
@@ -184,7 +193,7 @@ class QuietGaps(Invariant):
             case ReportJob(what="offered"):
                 self._offers += 1
             case ReportJob(what="replaced", code="lease-expired" | "expires-before-arrival"):
-                if not self._has_crashed:
+                if not self._has_crashed and (effect.node, host.id) not in self._cut_off:
                     self._offend(RERUN, host, effect, now)
                 self._note_former_holder(host, effect)
             case ReportJob(what="replaced", code="expired") if not self._may_expire(host, now):

@@ -36,6 +36,7 @@ FINDINGS = {
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
+    "renewal-through-a-drained-station": "A drained relay is not a planned gap.",
 }
 """The name of each stored scenario, and what it shows."""
 
