@@ -50,7 +50,7 @@ run: $(RUNNABLE) ## Run the demo: a constellation of daemons and a job that lose
 	$(BIN)/meshd demo $(ARGS)
 
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)
-	$(PYTEST) -m 'not long' --durations 5 $(ARGS)
+	$(PYTEST) -m 'not long' --ignore tests/tidy --durations 5 $(ARGS) # make check runs those
 
 test-long: setup ## Run the long tests: real time, planted bugs, the manual's commands
 	$(PYTEST) -m 'long and not extended' $(ARGS)
