@@ -87,6 +87,16 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap() -> None:
+    """Hide from the garbage collector what earlier files of tests have imported and cached.
+
+    Otherwise each full collection, and each search for a script's missing awaits, scans it all.
+    """
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture
 def no_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """No node is probed for its start time: shards go where beacons say."""

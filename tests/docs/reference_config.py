@@ -35,10 +35,11 @@ SHORT = range(1, 1_024)
 def render() -> str:
     """Return the configuration page as Markdown."""
     docs = field_docs(Config)
+    flags = _flags()
     rows = [
         (
             code(field.name),
-            code("--" + field.name.replace("_", "-")) if field.name in _flags() else "",
+            code("--" + field.name.replace("_", "-")) if field.name in flags else "",
             _default(field),
             describe(field.type),
             docs[field.name],

@@ -7,6 +7,7 @@ import re
 import shlex
 import tomllib
 from collections.abc import Iterator
+from functools import cache
 from itertools import groupby
 from pathlib import Path
 from typing import Any
@@ -54,6 +55,7 @@ def blocks_of(language: str) -> list[Any]:
     return [pytest.param(block.text, id=f"{block.page}-{n}") for n, block in enumerate(chosen)]
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """Targets within a page, by GitHub's rule for headings."""
     headings = HEADING.findall(FENCE.sub("", page.read_text(encoding="utf-8")))
