@@ -37,6 +37,7 @@ FINDINGS = {
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
     "renewal-through-a-drained-station": "A drained relay is not a planned gap.",
+    "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -428,12 +428,12 @@ class Publications(DeadlineReporter):
         """Wait for a second holder to come within reach. The coordinator will ask again.
 
         If all stay gone while other operators' nodes are there, hand the shard back for those.
+        A gap alone does not cause that, because a node is not declared gone between its passes.
         """
         assert made.lease is not None
         router = self._router
         may_return = self._is_cut_off(now) or any(
-            not self.census.is_lost(node, now) or router.is_intermittent(node, now)
-            for node in self._possible_holders()
+            not self.census.is_lost(node, now) for node in self._possible_holders()
         )
         if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
             made.alone_since = None
