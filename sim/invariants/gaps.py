@@ -193,7 +193,7 @@ class QuietGaps(Invariant):
             case ReportJob(what="offered"):
                 self._offers += 1
             case ReportJob(what="replaced", code="lease-expired" | "expires-before-arrival"):
-                if not self._has_crashed and (effect.node, host.id) not in self._cut_off:
+                if not self._may_lose_lease(host, effect.node, now):
                     self._offend(RERUN, host, effect, now)
                 self._note_former_holder(host, effect)
             case ReportJob(what="replaced", code="expired") if not self._may_expire(host, now):
@@ -205,6 +205,11 @@ class QuietGaps(Invariant):
             case PayloadLost(packet=packet, port=port) if port in SCHEDULER_PORTS:
                 if not host.running.router.directory.is_gone(effect.destination):
                     self._count(host, effect.destination, packet, now)
+
+    def _may_lose_lease(self, host: Host, holder: NodeId | None, now: Instant) -> bool:
+        """Return whether a lease that a node has granted may end for another reason than a gap."""
+        is_retired = holder is not None and host.running.router.outages.is_retired(holder, now)
+        return self._has_crashed or is_retired or (holder, host.id) in self._cut_off
 
     def _may_expire(self, host: Host, now: Instant) -> bool:
         """Return whether a node's offer may expire now for another reason than a late pass."""

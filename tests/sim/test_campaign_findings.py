@@ -38,6 +38,7 @@ FINDINGS = {
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
     "renewal-through-a-drained-station": "A drained relay is not a planned gap.",
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
+    "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
 }
 """The name of each stored scenario, and what it shows."""
 
