@@ -341,7 +341,7 @@ class Publications(DeadlineReporter):
             return []
         guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
         kept_at = shard.offer.ends_at + DOUBT_NS
-        if made.second is not None and self._router.directory.is_gone(made.second):
+        if made.second is not None and not self._is_present(made.second):
             made.forget_second()
         effects: list[Effect] = []
         code = "ok"
@@ -416,6 +416,11 @@ class Publications(DeadlineReporter):
 
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._job_courier.send(node, reply, now)
+
+    def _is_present(self, node: NodeId) -> bool:
+        """Return whether a node is a live member. A revoked or forgotten one has no verdict."""
+        directory = self._router.directory
+        return node in directory.members and not directory.is_gone(node)
 
     def _possible_holders(self) -> list[NodeId]:
         """Return the other known nodes of this operator whose release can keep a second copy."""
