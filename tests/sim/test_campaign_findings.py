@@ -39,6 +39,7 @@ FINDINGS = {
     "renewal-through-a-drained-station": "A drained relay is not a planned gap.",
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
+    "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
 }
 """The name of each stored scenario, and what it shows."""
 
