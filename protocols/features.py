@@ -121,6 +121,9 @@ FOLLOWING = "job.outputs_of"
 V6_FEATURES = frozenset({FOLLOWING, "job.gathered", "job.reuse"})
 """The features of the job fields that release 0.6.0 added, for which `V6` stands."""
 
+V7 = "v7"
+"""Feature of a node of release 0.7.0 or later."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -190,6 +193,7 @@ NODE_FEATURES = (
     V4,
     V5,
     V6,
+    V7,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 

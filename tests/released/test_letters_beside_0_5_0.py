@@ -12,7 +12,7 @@ from tests.cli.conftest import meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 def linked(mesh: MixedMesh) -> None:
@@ -49,7 +49,6 @@ def test_letters_and_streams_go_both_ways(tmp_path: Path) -> None:
             assert sorted(post(mesh, source, to, "")) == sorted(read(mesh, to, "p"))
 
 
-@pytest.mark.extended
 def test_streams_keep_their_order_across_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
     with closing(MixedMesh(tmp_path, "0.5.0")) as mesh:
         linked(mesh)
