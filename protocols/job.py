@@ -579,31 +579,36 @@ class JobsRemoved(LastFieldOptional, frozen=True, tag="removed"):
 
 
 class AskKept(msgspec.Struct, frozen=True, array_like=True, tag="ask-kept"):
-    """A question to a sink or a maker about the shards of a job of which it keeps something."""
+    """A question to a sink, a maker, a home or a leader about what it keeps of a job."""
 
     job: Job_
-    """The job's first attempt for a sink, or its running attempt for a maker."""
+    """The job's running attempt for a maker, and its first attempt for any other node."""
     nonce: Nanoseconds
     folder: FileName | None
     """The folder of the job's published outputs, or None to ask about its results."""
 
 
-class ShardsKept(msgspec.Struct, frozen=True, array_like=True, tag="shards-kept"):
+class ShardsKept(LastFieldOptional, frozen=True, array_like=True, tag="shards-kept"):
     """The reply to `AskKept`."""
 
     job: Job_
     nonce: Nanoseconds
     shards: Annotated[bytes, Meta(max_length=SPLIT_SHARDS_MAX // 8)]
     """A little-endian bitmap, in which the bit of each kept shard is set."""
+    is_in_charge: bool | None = None
+    """Whether the node has the job's record as its home or its coordinator.
+
+    It is None in a reply about published outputs, and from release 0.6.0.
+    """
 
     @classmethod
-    def of(cls, question: AskKept, shards: list[int]) -> ShardsKept:
+    def of(cls, question: AskKept, shards: list[int], is_in_charge: bool | None) -> ShardsKept:
         """Return the reply that names these shards."""
         bitmap = bytearray(SPLIT_SHARDS_MAX // 8)
         for shard in shards:
             if shard < SPLIT_SHARDS_MAX:
                 bitmap[shard // 8] |= 1 << shard % 8
-        return cls(question.job, question.nonce, bytes(bitmap.rstrip(b"\0")))
+        return cls(question.job, question.nonce, bytes(bitmap.rstrip(b"\0")), is_in_charge)
 
 
 HolderMessage: TypeAlias = Accept | Finished | Leased

@@ -124,7 +124,13 @@ def _unknown(context: DaemonContext, name: str) -> NotFound:
     if by := context.node.scheduler.removals.log.find(JobId(name)):
         who = describe_requester(context, by).description if is_visible(by.user) else "someone else"
         return NotFound("unknown-job", f"no job {name!r} here; it was removed by {who}")
-    return NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
+    message = f"no job {name!r} here; `meshd job ls` lists them"
+    if context.node.recovery.restored_at is not None:
+        message += (
+            ". This node was restored from a backup and lost the jobs that came after it; submit "
+            "such a job again under a new id, unless another node still runs it or has its results"
+        )
+    return NotFound("unknown-job", message)
 
 
 def _ambiguous(context: DaemonContext, name: str, origins: Mapping[JobId, NodeId]) -> InputError:

@@ -10,11 +10,11 @@ from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema.jobs import RemovedJob, RemoveJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import awaited_refusal, readers_refusal
+from meshd.daemon.handlers.job_inspection import inspect_job, referral
 from meshd.daemon.handlers.job_lookup import find_results, user_of_job
 from meshd.daemon.handlers.job_outputs import refresh_lists
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_references import check_whole_id
-from meshd.daemon.handlers.job_retry import inspect_job
 from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
@@ -52,7 +52,11 @@ class JobRemovalApi:
         identity, view = find_results(self._context, job)
         if request.outputs and view:
             check_whole_id(job, view)
-        if error := self._refusal(identity, force=request.force):
+        error = self._refusal(identity, force=request.force)
+        if view and error and error.code == "not-leading":
+            await inspect_job(self._context, view)  # The node in charge may have lost the job.
+            error = self._refusal(identity, force=request.force)
+        if error:
             raise error
         if request.outputs:
             return await self._remove_with_outputs(identity, force=request.force)
@@ -129,8 +133,10 @@ class JobRemovalApi:
             message = f"{name} is still running; wait for it, or run `meshd job cancel {name}`"
             return MeshError("still-running", message)
         if view and not (removals.is_in_charge(job) or removals.results(job)):
-            home = self._context.names.name_of(view.row.home or self._context.me)
-            return MeshError("not-leading", f"this node only guards {name}; remove it on {home}")
+            fallback = "leave this record, which is evicted when newer jobs need its room"
+            if view.row.spec.publish:
+                fallback += f". There, `meshd job rm {job} --outputs --force` deletes its outputs"
+            return referral(self._context, view, "remove", fallback)
         if not force and removals.may_be_running(job, self._context.clock.now()):
             message = f"{name} may still be running, since only some of its results are here"
             advice = f"remove it on {self._latest_home(job)}, or give --force to delete them"

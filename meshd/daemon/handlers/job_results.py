@@ -16,6 +16,7 @@ from meshd.daemon.api.schema.jobs import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_following import diagnose_following
+from meshd.daemon.handlers.job_inspection import RESUBMIT, inspect_job
 from meshd.daemon.handlers.job_lookup import check_not_expired, find_results
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import (
@@ -57,8 +58,11 @@ class JobResults:
 
         Raises:
             MeshError: As `result` does, or "store-failed" if an output cannot be read at present.
-                A request for partial results gets such an output as missing instead.
+                A request for partial results gets such an output as missing instead. The code is
+                "results-evicted" if the sink is another node, and has lost the whole job.
         """
+        if view := find_results(self._context, job)[1]:
+            await self._check_sink_has_job(view)
         unreadable = await self._await_repairs(find_results(self._context, job)[0])
         outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
         if unreadable and request.partial == "no":
@@ -67,6 +71,19 @@ class JobResults:
             message += f"{unreadable[shards[0]].message}, or use --partial for the other shards"
             raise MeshError(unreadable[shards[0]].code, message)
         return outputs
+
+    async def _check_sink_has_job(self, view: JobView) -> None:
+        """Raise "results-evicted" rather than send a user to a sink that denies an ended job."""
+        detector = self._context.node.publications.losses
+        if view.row.status is JobStatus.RUNNING or view.sink not in detector.in_charge(view):
+            return
+        await inspect_job(self._context, view)
+        if detector.has_lost_job(view.sink, view):
+            sink = self._names.name_of(view.sink)
+            message = f"{sink} no longer has {given_id(view)} or its results"
+            raise NotFound(
+                "results-evicted", f"{message}, as after a restore or a lost disk; {RESUBMIT}"
+            )
 
     async def _await_repairs(self, identity: JobId) -> dict[int, BlobUnreadable]:
         """Verify a job's results, and give the node some time to replace the damaged ones.
@@ -141,7 +158,7 @@ class JobResults:
             if view is not None and view.row.status is JobStatus.COMPLETED:
                 message = f"the results of {name} are no longer here: "
                 message += "they were removed, or a full sink has evicted them"
-                raise NotFound("results-evicted", f"{message}; submit it again under a new id")
+                raise NotFound("results-evicted", f"{message}; {RESUBMIT}")
             message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
             raise MeshError("not-finished", message)
         if view is not None:

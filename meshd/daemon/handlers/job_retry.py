@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from meshd.core import JobInspected, JobRetried
+from meshd.core import JobRetried
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_acceptance import (
     ANSWER_S,
@@ -16,6 +16,7 @@ from meshd.daemon.handlers.job_admission import (
     reclaim_blobs,
 )
 from meshd.daemon.handlers.job_following import check_predecessor
+from meshd.daemon.handlers.job_inspection import RESUBMIT, inspect_job, referral
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_ownership import operator_refusal
 from meshd.daemon.handlers.job_start import check_retry_start
@@ -35,9 +36,6 @@ from meshd.scheduler.jobs.states import (
 from protocols import abilities
 from protocols.errors import InputError, MeshError
 
-INSPECTION_S = 5.0
-"""Time for which a request waits for a job's sink and holders to say what they keep."""
-
 
 async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str]]:
     """Start the next attempt at a job, and return it with warnings. See `JobsApi.retry`."""
@@ -53,12 +51,8 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
     if attempt is None:
         raise MeshError("not-retryable", f"{name} has had {ATTEMPTS_MAX} attempts; submit anew")
-    home = view.row.home or context.me
-    if home != context.me and scheduler.coordinator.find(view.job) is None:
-        nodes = dict.fromkeys((home, *scheduler.replicator.members_of(view.job)[:1]))
-        entitled = (node for node in nodes if scheduler.has_say(node, view.job))
-        places = " or ".join(map(context.names.name_of, entitled))
-        raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
+    if context.node.publications.losses.is_only_guarded(view):
+        raise referral(context, view, "retry", RESUBMIT)
     check_predecessor(context, view)
     _check_living_candidates(context, view)
     waits = await check_retry_start(context, view)
@@ -75,17 +69,6 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
     view = find_job(context, attempt)
     waits += durability_warnings(view, scheduler.replicator.durability(attempt, spec))
     return view, waits
-
-
-async def inspect_job(context: DaemonContext, view: JobView) -> JobLosses:
-    """Ask an ended job's sink and holders what they keep, and return what it has lost."""
-    detector = context.node.publications.losses
-    now = context.clock.now
-    await context.driver.submit(JobInspected(view.job))
-    await context.driver.wait_until(
-        lambda: not detector.is_inspecting(view.job, now()), INSPECTION_S
-    )
-    return detector.losses(view, now())
 
 
 async def _losses_to_repair(context: DaemonContext, view: JobView) -> JobLosses:

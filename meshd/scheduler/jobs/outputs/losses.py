@@ -2,6 +2,7 @@
 
 A job that publishes calls the roll of its makers before it completes. An ended job is inspected
 when a user retries it, so that the retry runs the shards whose results or outputs are missing.
+A guardian's inspection also finds out whether the job's home has lost the job itself.
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class _Inquiry:
     asked: set[NodeId] = field(default_factory=set)
     kept: dict[NodeId, int] = field(default_factory=dict)
     """The answer of each node, with one bit for each shard."""
+    in_charge: dict[NodeId, bool | None] = field(default_factory=dict)
+    """Each node's answer to whether it is in charge of the job, as in `ShardsKept`."""
     repeat_at: Instant = 0
     lost_sinks: int = 0
     is_logged: bool = False
@@ -92,10 +95,12 @@ class LossDetector:
         """Say which of a job's results or outputs are here, once staged runs have their names."""
         job = question.job
         shards: Iterable[int | None]
+        is_in_charge = None
         if question.folder is None:
             if not self._may_ask(source, job):
                 return []
             shards = self._sound_results(job)
+            is_in_charge = self._scheduler.removals.is_in_charge(job)
         else:  # Every node may list the files.
             doubts = [each for each in self._unsettled.in_doubt() if each.outputs.job == job]
             if any(each.staged for each in doubts):
@@ -104,8 +109,8 @@ class LossDetector:
             recorded = (each.outputs.shard for each in (*doubts, *self._unsettled.delivered(job)))
             files = self._census.own(question.folder)
             shards = {*recorded, *(shard_of(file, question.folder) for file in files)}
-        answer = ShardsKept.of(question, [shard for shard in shards if shard is not None])
-        return [self._courier.send(source, answer, now)]
+        kept = [shard for shard in shards if shard is not None]
+        return [self._courier.send(source, ShardsKept.of(question, kept, is_in_charge), now)]
 
     def _may_ask(self, node: NodeId, job: JobId) -> bool:
         homes = {row.scheduler for row in self._scheduler.sink.rows_of(job)}
@@ -121,6 +126,7 @@ class LossDetector:
         for inquiry in (self._roll_calls.get(answer.job), view and self._inspections.get(view.job)):
             if inquiry and inquiry.since == answer.nonce and source in inquiry.asked:
                 inquiry.kept[source] = int.from_bytes(answer.shards, "little")
+                inquiry.in_charge[source] = answer.is_in_charge
                 if job := self._scheduler.coordinator.store.running.get(answer.job):
                     job.place_by(now)
         return []
@@ -242,13 +248,42 @@ class LossDetector:
         has_files = view.row.spec.publish or any(shard.held_by for shard in view.row.spec.shards)
         effects: list[Effect] = [FilesWanted(follow=False)] if has_files else []
         effects += [FilesWanted(tuple(sorted(makers)), follow=False)] if makers else []
-        if view.sink != self._me and _delivered(view) and self._can_answer(view.sink):
-            inquiry.asked.add(view.sink)
-            if self._is_in_contact(view.sink, now):
-                inquiry.kept.clear()
-            question = AskKept(first_id(view), inquiry.since, None)
-            effects.append(self._courier.send(view.sink, question, now))
+        nodes = set(self.in_charge(view))
+        if view.sink != self._me and _delivered(view):
+            nodes.add(view.sink)
+        question = AskKept(first_id(view), inquiry.since, None)
+        for node in filter(self._can_answer, sorted(nodes)):
+            inquiry.asked.add(node)
+            if self._is_in_contact(node, now):
+                inquiry.kept.pop(node, None)
+                inquiry.in_charge.pop(node, None)
+            effects.append(self._courier.send(node, question, now))
         return effects
+
+    def is_only_guarded(self, view: JobView) -> bool:
+        """Return whether this node has neither accepted an attempt nor taken it over."""
+        is_home = view.row.home in (None, self._me)
+        return not is_home and self._scheduler.coordinator.find(view.job) is None
+
+    def in_charge(self, view: JobView) -> dict[NodeId, bool | None]:
+        """Return whether the home and the leader of an attempt are still in charge of it.
+
+        The value is None for a node that has not said so in the attempt's inspection. The result
+        is empty unless this node only guards the attempt.
+        """
+        if not self.is_only_guarded(view):
+            return {}
+        inquiry = self._inspections.get(view.job) or _Inquiry(0)
+        return {
+            node: inquiry.in_charge.get(node)
+            for node in (view.row.home, *self._scheduler.replicator.members_of(view.job)[:1])
+            if node and node != self._me and self._scheduler.has_say(node, view.job)
+        }
+
+    def has_lost_job(self, node: NodeId, view: JobView) -> bool:
+        """Return whether a node has answered that it is not in charge, and keeps no result."""
+        inquiry = self._inspections.get(view.job) or _Inquiry(0)
+        return inquiry.in_charge.get(node) is False and not inquiry.kept[node]
 
     def is_inspecting(self, job: JobId, now: Instant) -> bool:
         """Return whether a node that is in contact has yet to answer an attempt's inspection."""
