@@ -1,4 +1,4 @@
-"""The commands `meshd backup` and `meshd restore`, and the work of `meshd up --restored`.
+"""The commands `meshd backup` and `meshd restore`, and the related flags of `meshd up`.
 
 `meshd.host.backup` is imported only when a command runs, because it loads trio and the node.
 """
@@ -27,7 +27,7 @@ from meshd.host.config import load_config
 from protocols.errors import InputError
 
 if TYPE_CHECKING:
-    from meshd.host.backup.manifest import BackupManifest
+    from meshd.host.backup.manifest import BackupManifest, CheckedBackup
     from meshd.host.backup.restore import RestoredHome
     from meshd.node.restore import Restoration
 
@@ -54,24 +54,27 @@ def backup(
     """Back up a daemon's home, also while the daemon runs.
 
     The backup has the node's secret key, settings, letters, jobs, files and results, all as of one
-    instant. Only you can read it. If a blob is damaged in the home, the backup is written without
-    it and the exit code is 1.
+    instant. Only you can read it. If a blob or a row of the database is damaged in the home, the
+    exit code is 1, and the backup is written only if it replaces no earlier one.
 
     Example: meshd backup /mnt/backups/alice-monday
     """
+    from meshd.host.backup.row_damage import DISCARD_ADVICE
     from meshd.host.backup.snapshot import back_up
 
     _check_local(home)
     source = Client(home).home
     folder = folder.expanduser().absolute()
     with _copying() as on_progress:
-        manifest = back_up(source, folder, on_progress, force=force)
+        checked = back_up(source, folder, on_progress, force=force)
     if json:
-        print_json({**_summary(folder, manifest), "home": str(source)})
+        print_json({**_summary(folder, checked), "home": str(source)})
     else:
-        print_line(f"backed up {source} to {folder}: {_contents(manifest)}")
-    _warn_of_gaps(manifest)
-    if manifest.damaged:
+        print_line(f"backed up {source} to {folder}: {_contents(checked.manifest)}")
+    _warn_of_gaps(checked)
+    if checked.damaged_rows:
+        print_status(f"to give those rows up, {DISCARD_ADVICE}")
+    if not checked.is_intact:
         raise typer.Exit(FAILED)
 
 
@@ -85,15 +88,18 @@ def restore(
         ),
     ] = False,
     check: Annotated[
-        bool, typer.Option("--check", help="Only verify the backup, and restore nothing.")
+        bool,
+        typer.Option(
+            "--check", help="Only verify the backup. The exit code is 1 if it has any damage."
+        ),
     ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
     """Restore a stopped daemon's home from a backup.
 
-    The home changes only if the whole backup is intact, and it may have a new path. The command
-    lists the letters that may be read again, and the jobs that had not finished.
+    The home changes only if no file of the backup is altered, and it may have a new path. The
+    command lists the letters that may be read again, and the jobs that had not finished.
 
     Example: meshd restore /mnt/backups/alice-monday --home /tmp/alice
     """
@@ -120,16 +126,30 @@ def declare_home_restored(home: Path, flags: Mapping[str, Any]) -> None:
     print_status(*_describe_open_work(_open_work(restoration)))
 
 
+def discard_rows(home: Path, flags: Mapping[str, Any]) -> None:
+    """Delete a home's damaged rows for `meshd up --discard-damaged-rows`, and report them."""
+    from meshd.host.backup.row_damage import discard_damaged_rows
+
+    load_config(home, flags)  # A command with a wrong flag must delete nothing.
+    if keys := discard_damaged_rows(home):
+        print_warning(f"deleted {format_count(len(keys), 'damaged row')}: {some_names(keys)}")
+    else:
+        print_status(f"{home} has no damaged rows")
+
+
 def _verify(folder: Path, json: bool) -> None:
     from meshd.host.backup.restore import verify_backup
 
     with _copying() as on_progress:
-        manifest = verify_backup(folder, on_progress)
+        checked = verify_backup(folder, on_progress)
     if json:
-        print_json(_summary(folder, manifest))
+        print_json(_summary(folder, checked))
     else:
-        print_line(f"{folder} is intact: {_contents(manifest)}")
-    _warn_of_gaps(manifest)
+        verdict = "is intact" if checked.is_intact else "is damaged, but the rest can be restored"
+        print_line(f"{folder} {verdict}: {_contents(checked.manifest)}")
+    _warn_of_gaps(checked)
+    if not checked.is_intact:
+        raise typer.Exit(FAILED)
 
 
 def _check_local(home: Path | None) -> None:
@@ -147,7 +167,8 @@ def _copying() -> Iterator[Callable[[int, int], None]]:
         yield progress.advance
 
 
-def _summary(folder: Path, manifest: BackupManifest) -> dict[str, Any]:
+def _summary(folder: Path, checked: CheckedBackup) -> dict[str, Any]:
+    manifest = checked.manifest
     return {
         "backup": str(folder),
         "id": manifest.node,
@@ -155,6 +176,7 @@ def _summary(folder: Path, manifest: BackupManifest) -> dict[str, Any]:
         "files": len(manifest.files),
         "bytes": manifest.size,
         "damaged": manifest.damaged,
+        "damaged_rows": checked.damaged_rows,
         "skipped": manifest.skipped,
     }
 
@@ -164,7 +186,11 @@ def _contents(manifest: BackupManifest) -> str:
     return f"{files}, {format_bytes(manifest.size)}, as of {manifest.made_at}"
 
 
-def _warn_of_gaps(manifest: BackupManifest) -> None:
+def _warn_of_gaps(checked: CheckedBackup) -> None:
+    manifest = checked.manifest
+    if checked.damaged_rows:
+        lack = f"the backup has lost these rows to damage: {some_names(checked.damaged_rows)}"
+        print_warning(f"{lack}; an earlier backup may hold them intact")
     if manifest.damaged:
         lack = f"the backup lacks damaged or missing blobs: {some_names(manifest.damaged)}"
         print_warning(f"{lack}; publish or upload them again")
@@ -174,12 +200,12 @@ def _warn_of_gaps(manifest: BackupManifest) -> None:
 
 
 def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool) -> None:
-    manifest = restored.manifest
+    manifest = restored.backup.manifest
     work = _open_work(restored.restoration)
     if json:
         replaced = str(restored.replaced) if restored.replaced else None
         facts = {"home": str(home), "replaced": replaced, "kept": restored.kept}
-        print_json({**_summary(folder, manifest), **facts, **work})
+        print_json({**_summary(folder, restored.backup), **facts, **work})
     else:
         print_line(f"restored {home}: {_contents(manifest)}", *_describe_open_work(work))
         if restored.kept:
@@ -187,7 +213,7 @@ def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool
         if restored.replaced:
             print_status(f"the replaced files stay in {restored.replaced} until you delete them")
         print_status(f"start it: meshd up --home {shlex.quote(str(home))}")
-    _warn_of_gaps(manifest)
+    _warn_of_gaps(restored.backup)
     if grants := [what for name, what in GRANTS.items() if name in manifest.files]:
         back = f"access is as it was at the backup ({', '.join(grants)})"
         print_warning(f"{back}; withdraw again whatever you have withdrawn since")

@@ -182,6 +182,14 @@ RestoredFlag = Annotated[
         "itself.",
     ),
 ]
+DiscardFlag = Annotated[
+    bool,
+    typer.Option(
+        "--discard-damaged-rows",
+        help="Delete the damaged rows of the database for good, so that `meshd backup --force` "
+        "replaces earlier backups again. It applies to this start only.",
+    ),
+]
 DetachFlag = Annotated[
     bool,
     typer.Option(
@@ -222,6 +230,7 @@ def up(
     wait_for_clock: WaitFlag = False,
     new_store: NewStoreFlag = False,
     restored: RestoredFlag = False,
+    discard_damaged_rows: DiscardFlag = False,
     detach: DetachFlag = False,
     home: Home = None,
     json: Json = False,
@@ -230,8 +239,13 @@ def up(
     """Start a daemon, which runs until Ctrl-C or `meshd down`."""
     flags = _flags(settings)
     check_is_home(home_folder(home))
-    if restored and new_store:
-        raise InputError("usage", "--new-store discards the store that --restored keeps; give one")
+    if new_store and (restored or discard_damaged_rows):
+        other = "--restored" if restored else "--discard-damaged-rows"
+        raise InputError("usage", f"--new-store discards the store that {other} keeps; give one")
+    if discard_damaged_rows:
+        from meshd.cli.backup import discard_rows
+
+        discard_rows(home_folder(home), flags)
     if restored:
         from meshd.cli.backup import declare_home_restored
 

@@ -13,14 +13,13 @@ from collections.abc import Iterator
 import trio
 
 from meshd.core import ProblemsFound
-from meshd.core.ports import SET_ASIDE_ROW
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.health import node_problems
 from meshd.daemon.sky_health import own_orbit_problems, sky_problems
 from meshd.host.adapters.clock import format_epoch
-from meshd.host.adapters.lost_store import STORE
+from meshd.host.backup.row_damage import DISCARD_ADVICE
 from meshd.network.forwarding.handshake import DUPLICATE, Neighbour
 from meshd.network.forwarding.link_contacts import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
@@ -112,11 +111,7 @@ def _unrestored(context: DaemonContext) -> Iterator[Problem]:
     yield from context.restore_failures
     if keys := context.node.set_aside:
         message = f"unreadable store rows were set aside ({len(keys)}): {', '.join(keys[:3])}"
-        query = f"DELETE FROM rows WHERE key LIKE '{SET_ASIDE_ROW}%'"
-        advice = (
-            "see daemon.log for the cause. To delete them, stop the daemon and run: "
-            f'sqlite3 {STORE} "{query}"'
-        )
+        advice = f"see daemon.log for the cause. Restore a backup, or delete them: {DISCARD_ADVICE}"
         yield Problem("row-set-aside", message, advice)
 
 

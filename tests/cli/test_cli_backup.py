@@ -86,6 +86,26 @@ def test_a_restore_warns_that_withdrawn_access_is_back(tmp_path: Path) -> None:
     assert done.code == 0 and "access is as it was at the backup (users)" in done.err
 
 
+@pytest.mark.extended
+def test_an_operator_is_led_from_a_damaged_row_to_a_sound_backup(tmp_path: Path) -> None:
+    home, nightly, other = (tmp_path / name for name in ("a", "nightly", "other"))
+    up(home, "--name", "a")
+    run(home, "letter send a 12:04:00")
+    run(home, "down")
+    run(home, "backup", nightly)
+    store = home / "store.db"
+    store.write_bytes(store.read_bytes().replace(b"12:04:00", b"12:05:00"))
+    for folder in (nightly, other):
+        done = meshd("backup", str(folder), "--force", home=home)
+        assert done.code == 1 and "mail/" in done.err and "--discard-damaged-rows" in done.err
+    assert "is intact" in run(home, "restore --check", nightly)
+    checked = meshd("restore", "--check", str(other), home=home)
+    assert checked.code == 1 and "is damaged" in checked.out
+    assert run(tmp_path / "new", "restore --json", other)["damaged_rows"]
+    assert "deleted 1 damaged row" in meshd("up", "-d", "--discard-damaged-rows", home=home).err
+    assert run(home, "backup --force --json", nightly)["damaged_rows"] == []
+
+
 def test_a_backup_under_load_restores_one_instant_at_another_path(tmp_path: Path) -> None:
     home, backup, new = (tmp_path / name for name in ("a", "backup", "new"))
     node = up(home, "--name", "a", "--allow-command")["id"]

@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -224,6 +225,36 @@ def _checksum(key: bytes, value: bytes) -> int:
     return zlib.crc32(value, zlib.crc32(b"%d:%b" % (len(key), key)))
 
 
+class TableScan(NamedTuple):
+    """The rows of a store, after each has been compared with its checksum."""
+
+    rows: dict[str, bytes]
+    """All rows. The key of a damaged one has `SET_ASIDE_ROW` in front."""
+    keys: list[bytes]
+    """The keys of all rows as they are stored."""
+    unchecked: dict[str, bytes | None]
+    """The rows that have no checksum."""
+    damaged: list[str]
+    """The keys of the rows that do not match their checksums."""
+
+
+def read_rows(connection: sqlite3.Connection) -> TableScan:
+    """Read and verify the rows of a store of any release, without using its index or writing."""
+    scan = TableScan({}, [], {}, [])
+    column = "checksum" if _has_checksums(connection) else "NULL"
+    query = f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), CAST({column} AS INTEGER) FROM rows"
+    for stored_key, value, checksum in connection.execute(f"{query} ORDER BY rowid"):
+        scan.keys.append(stored_key := stored_key or b"")
+        key = stored_key.decode(errors="backslashreplace")
+        if value is None or checksum not in (None, _checksum(stored_key, value)):
+            scan.damaged.append(key)
+            key = SET_ASIDE_ROW + key.removeprefix(SET_ASIDE_ROW)
+        elif checksum is None:
+            scan.unchecked[key] = value
+        scan.rows[key] = value or b""
+    return scan
+
+
 def _checked_rows(
     connection: sqlite3.Connection, damaged: list[str]
 ) -> tuple[tuple[str, bytes], ...]:
@@ -232,21 +263,10 @@ def _checked_rows(
     Args:
         damaged: An empty list, which receives the keys of the damaged rows.
     """
-    rows: dict[str, bytes] = {}
-    unchecked: dict[str, bytes | None] = {}
-    keys = []
     connection.execute("BEGIN")
     try:
-        query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB), CAST(checksum AS INTEGER) FROM rows"
-        for stored_key, value, checksum in connection.execute(f"{query} ORDER BY rowid"):
-            keys.append(stored_key := stored_key or b"")
-            key = stored_key.decode(errors="backslashreplace")
-            if value is None or checksum not in (None, _checksum(stored_key, value)):
-                damaged.append(key)
-                key = SET_ASIDE_ROW + key.removeprefix(SET_ASIDE_ROW)
-            elif checksum is None:
-                unchecked[key] = value
-            rows[key] = value or b""
+        rows, keys, unchecked, mismatched = read_rows(connection)
+        damaged += mismatched
         indexed = connection.execute("SELECT CAST(key AS BLOB) FROM rows ORDER BY key").fetchall()
     finally:
         connection.rollback()
@@ -315,10 +335,14 @@ def _connect(path: Path) -> sqlite3.Connection:
     return connection
 
 
+def _has_checksums(connection: sqlite3.Connection) -> bool:
+    columns = connection.execute("PRAGMA table_info(rows)").fetchall()
+    return any(name == "checksum" for _, name, *_ in columns)
+
+
 def _add_checksums(connection: sqlite3.Connection) -> None:
     """Add the column of checksums, but keep the schema's version, which earlier releases know."""
-    columns = connection.execute("PRAGMA table_info(rows)").fetchall()
-    if all(name != "checksum" for _, name, *_ in columns):
+    if not _has_checksums(connection):
         connection.execute("BEGIN IMMEDIATE")
         connection.execute("ALTER TABLE rows ADD COLUMN checksum INTEGER")
         connection.execute(_CHECKSUM_TRIGGER)

@@ -57,6 +57,19 @@ class BackupManifest(msgspec.Struct, frozen=True):
         return msgspec.json.encode(_Envelope(FORMAT, cid_of(content), msgspec.Raw(content)))
 
 
+class CheckedBackup(msgspec.Struct, frozen=True):
+    """A backup whose files match its manifest, and whose rows have been verified."""
+
+    manifest: BackupManifest
+    damaged_rows: tuple[str, ...]
+    """The keys of the rows that were already damaged in the home."""
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the backup has lost neither a blob nor a row to damage."""
+        return not (self.manifest.damaged or self.damaged_rows)
+
+
 class _Envelope(msgspec.Struct, frozen=True):
     format: int
     cid: str

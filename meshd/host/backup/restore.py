@@ -55,7 +55,14 @@ from meshd.host.backup.home_files import (
     TOMBSTONES,
     matches,
 )
-from meshd.host.backup.manifest import SNAPSHOT, BackupManifest, damaged_backup, read_manifest
+from meshd.host.backup.manifest import (
+    SNAPSHOT,
+    BackupManifest,
+    CheckedBackup,
+    damaged_backup,
+    read_manifest,
+)
+from meshd.host.backup.row_damage import check_store
 from meshd.host.config import FILE, read_settings
 from meshd.node.restore import Restoration, declare_restored
 from protocols.errors import MALFORMED, MeshError
@@ -66,7 +73,7 @@ from protocols.types import Instant
 class RestoredHome:
     """The outcome of a restore."""
 
-    manifest: BackupManifest
+    backup: CheckedBackup
     restoration: Restoration
     replaced: Path | None
     """The folder with the files that the home had before, or None if it had none."""
@@ -74,8 +81,8 @@ class RestoredHome:
     """The user's entries that were not restored, because the home still has them."""
 
 
-def verify_backup(folder: Path, on_progress: OnProgress) -> BackupManifest:
-    """Check every file of a backup against its manifest, and write nothing.
+def verify_backup(folder: Path, on_progress: OnProgress) -> CheckedBackup:
+    """Check every file of a backup against its manifest, verify its rows, and write nothing.
 
     Raises:
         MeshError: "bad-backup" or "copy-failed".
@@ -88,13 +95,15 @@ def verify_backup(folder: Path, on_progress: OnProgress) -> BackupManifest:
             with (folder / name).open("rb") as file:
                 if copier.measure(file).cid != expected.cid:
                     raise damaged_backup(folder / name, "has been altered")
-    return manifest
+        return CheckedBackup(manifest, check_store(folder / SNAPSHOT).set_aside)
 
 
 def restore_home(
     folder: Path, home: Path, now: Instant, on_progress: OnProgress, *, force: bool
 ) -> RestoredHome:
-    """Restore the backup in `folder` into `home`, which changes only if all of it is intact.
+    """Restore the backup in `folder` into `home`, which changes only if no file is altered.
+
+    Rows that were already damaged at the backup are set aside, since there may be no better one.
 
     Args:
         force: Whether a home that has been used may be replaced.
@@ -112,12 +121,13 @@ def restore_home(
                 staging.mkdir(mode=0o700)
                 copier = FileCopier(staging, on_progress)
                 _stage(folder, manifest, copier)
+                backup = CheckedBackup(manifest, check_store(staging / STORE).set_aside)
                 _move_settings(staging, manifest.homes, home)
                 kept = [] if _is_another_node(home, manifest.node) else _keep_newer(home, staging)
                 restoration = _declare(staging, now, manifest.made_at)
                 copier.sync()
                 with handling_stop_signals(signal.SIG_IGN):
-                    return RestoredHome(manifest, restoration, _install(staging, home, kept), kept)
+                    return RestoredHome(backup, restoration, _install(staging, home, kept), kept)
             finally:
                 shutil.rmtree(staging, ignore_errors=True)
 

@@ -25,6 +25,7 @@ from typing import BinaryIO
 
 from msgspec import msgpack
 
+from meshd.base.names import some_names
 from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_store import RELEASED_SUFFIX, SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
@@ -46,7 +47,14 @@ from meshd.host.backup.copying import (
     handling_stop_signals,
 )
 from meshd.host.backup.home_files import BLOBS, KEY, LEFT_ALONE, REBUILT, STATE_FILES, matches
-from meshd.host.backup.manifest import SNAPSHOT, BackupFile, BackupManifest, read_manifest
+from meshd.host.backup.manifest import (
+    SNAPSHOT,
+    BackupFile,
+    BackupManifest,
+    CheckedBackup,
+    read_manifest,
+)
+from meshd.host.backup.row_damage import DISCARD_ADVICE, check_store
 from meshd.network.blobs.pins import KEPT_ROW
 from meshd.network.files.published import FILE_ROW
 from meshd.network.files.table import file_rows
@@ -69,11 +77,12 @@ _CID = re.compile(r"bafkrei[a-z2-7]{52}")
 """Pattern of a content id, as the name of a file or anywhere in stored data."""
 
 
-def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -> BackupManifest:
+def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -> CheckedBackup:
     """Write a backup of `home` as `folder`, which appears only once it is complete and durable.
 
     Args:
-        force: Whether an earlier backup of the same node in `folder` may be replaced.
+        force: Whether an earlier backup of the same node in `folder` may be replaced. A backup
+            with damaged blobs or rows never replaces one.
 
     Raises:
         MeshError: "target-exists", "disk-full", "copy-failed", or an error about the home's store.
@@ -93,14 +102,26 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
             if stat.S_IMODE(draft.stat().st_mode) & 0o077:
                 message = f"the disk of {folder} cannot keep the node's key private; choose another"
                 raise MeshError("key-permissions", message)
-            manifest = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
-            if replaces and manifest.damaged:
-                message = f"{home} has damaged blobs, which {folder} may still hold intact"
-                raise MeshError("target-exists", f"{message}; back up to a new folder")
+            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
+            if replaces and not backup.is_intact:
+                raise _not_replaced(home, folder, backup)
             _publish(draft, folder, replaces=replaces)
         finally:
             shutil.rmtree(draft, ignore_errors=True)
-    return manifest
+    return backup
+
+
+def _not_replaced(home: Path, folder: Path, backup: CheckedBackup) -> MeshError:
+    """Return the error for a damaged backup that would have replaced an earlier one."""
+    damage = []
+    advice = "back up to a new folder"
+    if blobs := backup.manifest.damaged:
+        damage.append(f"damaged blobs ({some_names(blobs, 3)})")
+    if rows := backup.damaged_rows:
+        damage.append(f"damaged rows ({some_names(rows, 3)})")
+        advice += f". Then restore the earlier backup, or give those rows up: {DISCARD_ADVICE}"
+    message = f"{home} has {' and '.join(damage)}, which {folder} may still hold intact"
+    return MeshError("target-exists", f"{message}; {advice}")
 
 
 def _check_target(folder: Path, node: str, *, force: bool) -> bool:
@@ -150,8 +171,9 @@ class _Snapshot:
         self._files: dict[str, BackupFile] = {}
         self._skipped: list[str] = []
         self._made_at = ""
+        self._damaged_rows: tuple[str, ...] = ()
 
-    def take(self, node: str) -> BackupManifest:
+    def take(self, node: str) -> CheckedBackup:
         """Copy everything, write the manifest, and sync the folder."""
         (self._copier.folder / BLOBS).mkdir(mode=0o700)
         try:
@@ -175,7 +197,7 @@ class _Snapshot:
         )
         self._copier.copy(io.BytesIO(manifest.encode()), BACKUP_MANIFEST)
         self._copier.sync()
-        return manifest
+        return CheckedBackup(manifest, self._damaged_rows)
 
     def _copy_round(self) -> bool:
         """Copy the new blobs, then take the snapshot. Return False if too many came meanwhile."""
@@ -202,7 +224,7 @@ class _Snapshot:
         return True
 
     def _copy_store(self, rows: sqlite3.Connection) -> tuple[set[str], set[str]]:
-        """Copy the rows of a read transaction.
+        """Copy the rows of a read transaction, and verify the copy.
 
         Returns:
             The content ids that occur in the rows, and those of the blobs that the node must keep.
@@ -225,6 +247,7 @@ class _Snapshot:
             named = _cids_in(cell or b"" for row in copy.execute(query) for cell in row)
             required = {cid for row in copy.execute(query) for cid in _required_by(*row)}
             required.update(_required_by_standing_jobs(copy))
+        self._damaged_rows = check_store(path).set_aside
         with path.open("rb") as file:
             self._files[SNAPSHOT] = copier.measure(file)
         return named, required

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-import re
 import shutil
 import sqlite3
 from collections.abc import Iterator
@@ -19,66 +18,19 @@ from msgspec.structs import replace
 
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.home_lock import HomeLock
-from meshd.host.adapters.identity import load_or_create
 from meshd.host.adapters.lost_store import check_store_exists, mark_store_used, set_store_aside
 from meshd.host.adapters.store import Store
 from meshd.host.backup import copying, snapshot
 from meshd.host.backup.home_files import LEFT_ALONE, REBUILT, STATE_FILES, matches
-from meshd.host.backup.restore import declare_rollback, restore_home, verify_backup
+from meshd.host.backup.restore import declare_rollback, verify_backup
 from meshd.host.config import read_settings
 from meshd.scheduler.jobs.states import ResultRow
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.files import PublishedFile
 from tests.host.backup.listed_files import LISTED_FILES
+from tests.host.backup.used_home import UsedHome, ignore, refused, tree
 from tests.sim import standing_worlds
-
-
-def ignore(done: int, total: int) -> None:
-    pass
-
-
-class UsedHome:
-    """A home whose databases are open, as they are while a daemon runs."""
-
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / "home"
-        self.backup = folder / "backup"
-        self.new = folder / "new"
-        self.store = Store(self.path / "store.db")
-        self.store.open()
-        self.blobs = BlobStore(self.path / "blobs", 1 << 24)
-        load_or_create(self.path / "identity.key")
-        self.cid = self.keep(b"precious")
-
-    def keep(self, content: bytes):
-        cid = self.blobs.put(content)
-        trio.run(self.store.commit, [(f"blob/{cid}", b"")])
-        return cid
-
-    def back_up(self, on_progress=ignore, force=False):
-        return snapshot.back_up(self.path, self.backup, on_progress, force=force)
-
-    def restore(self, into: Path, on_progress=ignore, force=True):
-        self.close()
-        return restore_home(self.backup, into, 1, on_progress, force=force)
-
-    def close(self) -> None:
-        self.store.close()
-        self.blobs.close_database()
-
-
-@pytest.fixture
-def home(tmp_path: Path) -> Iterator[UsedHome]:
-    with closing(UsedHome(tmp_path)) as used:
-        yield used
-
-
-@contextmanager
-def refused(code: str, text: str = "") -> Iterator[None]:
-    with pytest.raises(MeshError) as caught:
-        yield
-    assert caught.value.code == code and re.search(text, caught.value.message), caught.value
 
 
 def kept_contents(home: Path) -> set[bytes]:
@@ -86,11 +38,6 @@ def kept_contents(home: Path) -> set[bytes]:
     with closing(Store(home / "store.db")) as store:
         cids = [key.removeprefix("blob/") for key, _ in store.load() if key.startswith("blob/")]
     return {(home / "blobs" / cid).read_bytes() for cid in cids}
-
-
-def tree(folder: Path) -> dict[Path, bytes | bool]:
-    paths = (path for path in folder.rglob("*") if path.name != "lock")
-    return {path: path.is_file() and path.read_bytes() for path in paths}
 
 
 def test_a_backup_is_private_and_has_the_files_that_the_manual_lists(home: UsedHome) -> None:
