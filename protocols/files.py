@@ -149,13 +149,15 @@ class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
     """Number of sinks that the job has lost, or None if it has lost none."""
 
 
-class OutputsCopied(msgspec.Struct, frozen=True, array_like=True, tag="outputs-copied"):
+class OutputsCopied(LastFieldOptional, frozen=True, tag="outputs-copied"):
     """The reply to `CopyOutputs`, which is sent once the files are on disk."""
 
     outputs: ShardOutputs
     page: Count
     code: Code
     """The code "ok", or the reason why the node keeps no copy."""
+    is_temporary: bool | None = None
+    """Whether only room is lacking, which the removal of other data would make."""
 
 
 class AskDelivered(msgspec.Struct, frozen=True, array_like=True, tag="ask-delivered"):

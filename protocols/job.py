@@ -422,7 +422,7 @@ class CheckpointStored(msgspec.Struct, frozen=True, array_like=True, tag="secure
     """Total time for which the shard had run at that checkpoint."""
 
 
-class OutputsPublished(msgspec.Struct, frozen=True, array_like=True, tag="published"):
+class OutputsPublished(LastFieldOptional, frozen=True, tag="published"):
     """A holder's reply to `protocols.files.PublishOutputs`, sent once the files are on disk."""
 
     job: Job_
@@ -433,6 +433,8 @@ class OutputsPublished(msgspec.Struct, frozen=True, array_like=True, tag="publis
     message: Text = ""
     second: Node_ | None = None
     """The node that has the second copy, or None if the job asks for none."""
+    is_temporary: bool | None = None
+    """Whether only room is lacking, which the removal of other data would make."""
 
 
 JOB_ENDED = "job-ended"
