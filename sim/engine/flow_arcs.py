@@ -38,7 +38,7 @@ class FlowArcs:
         """Return whether an arc carries any data at `at`."""
         link = arc.link
         for host in (arc.sender, arc.receiver):
-            is_paused = host.backlog is not None and host.backlog.lag_ns is None
+            is_paused = host.backlog is not None and host.backlog.is_paused
             if link.id not in host.links or is_paused or host.is_black_hole:
                 return False
         return link.channel.open_at(at) and self._medium.is_connected(*link.ends)

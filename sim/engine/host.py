@@ -7,6 +7,7 @@ events for a paused or slow node, and a disk with pending commits.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -76,14 +77,23 @@ class EventBacklog:
     """The queue of events that a paused or slow node has not handled yet."""
 
     lag_ns: Duration | None = None
-    """The delay with which a slow node handles each event, or None if the node is paused."""
+    """The delay with which a slow node handles each event, or None if it has no fixed delay."""
     waiting: deque[Event] = field(default_factory=deque)
     longest: int = 0
     """The greatest length that the queue has reached."""
+    on_added: Callable[[], None] | None = None
+    """The callback that tells the node's shared processor of each new event, if it has one."""
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the events wait until the node is resumed."""
+        return self.lag_ns is None and self.on_added is None
 
     def add(self, event: Event) -> None:
         self.waiting.append(event)
         self.longest = max(self.longest, len(self.waiting))
+        if self.on_added is not None:
+            self.on_added()
 
     def timers_first(self) -> None:
         """Move timer events to the front, as the daemon does so that a full inbox cannot starve

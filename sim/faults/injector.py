@@ -18,6 +18,7 @@ from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Impairment, Medium
+from sim.engine.processor import SharedProcessor
 from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.repeated_bytes import RepeatedBytes
 from sim.engine.simulator import Simulator
@@ -43,6 +44,7 @@ from sim.scenario.actions import (
     RestoreBackup,
     Resume,
     Rollback,
+    ShareCpu,
     Skew,
     Slow,
     Swallow,
@@ -78,6 +80,7 @@ class FaultInjector:
             Calm: lambda action: self._each(action, self._calm),
             Pause: lambda action: self._each(action, self._pause),
             Slow: self._slow,
+            ShareCpu: self._share_cpu,
             Resume: lambda action: self._each(action, self._resume),
             Skew: lambda action: self._each(action, lambda host: self._skew(host, action)),
             Reboot: lambda action: self._each(action, lambda host: self._reboot(host, action)),
@@ -136,6 +139,11 @@ class FaultInjector:
         for host in self._hosts(action.nodes):
             host.speed_factor = action.speed
             self._simulator.hold_events(host, EventBacklog(parse_duration(action.lag)))
+
+    def _share_cpu(self, action: ShareCpu) -> None:
+        processor = SharedProcessor(self._simulator, parse_duration(action.cost))
+        for host in self._hosts(action.nodes):
+            processor.attach(host)
 
     def _pause(self, host: Host) -> None:
         self._simulator.hold_events(host, EventBacklog())

@@ -39,6 +39,7 @@ from sim.scenario.actions import (
     Rollback,
     Serve,
     Settled,
+    ShareCpu,
     Slow,
     Submit,
     Swallow,
@@ -62,6 +63,7 @@ _REQUEST = f"its daemons take this request only through their control sockets{_H
 """The reason why drivers that run real daemons do not support the requests of operators."""
 
 _HEAP_ONLY: dict[type[Action], str] = {
+    ShareCpu: f"its daemons run at the speed of this computer{_HEAP}",
     Slow: f"its daemons run at the speed of this computer{_HEAP}",
     FailCommit: _DISK,
     FillDisk: _DISK,

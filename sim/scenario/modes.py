@@ -35,6 +35,7 @@ QUICK_ACTIONS = (
     *(actions.Start, actions.Kill, actions.Restart, actions.Recover),
     *(actions.Partition, actions.Heal, actions.Outage, actions.Restore, actions.Cut, actions.Mend),
     *(actions.Disturb, actions.Calm, actions.Pause, actions.Slow, actions.Resume, actions.Skew),
+    actions.ShareCpu,
     *(actions.Swallow, actions.Behave, actions.Announce),
 )
 """The action types that the fast modes, `packets` and `paths`, support.

@@ -43,6 +43,7 @@ from sim.scenario.actions.faults import (
     Resume,
     Rollback,
     Settled,
+    ShareCpu,
     Skew,
     Slow,
     Swallow,
@@ -125,6 +126,7 @@ __all__ = [
     "Serve",
     "ServeModel",
     "Settled",
+    "ShareCpu",
     "Skew",
     "Slow",
     "Standing",
@@ -175,6 +177,7 @@ Action: TypeAlias = (
     | Calm
     | Pause
     | Slow
+    | ShareCpu
     | Resume
     | Skew
     | Reboot
@@ -199,7 +202,7 @@ ACTIONS: dict[str, type[Action]] = {
 """The struct type of each timeline action, keyed by its `do` value."""
 
 DURATION_FIELDS = (
-    *("lasting", "lifetime", "by", "lag", "delay", "every", "down"),
+    *("lasting", "lifetime", "by", "lag", "cost", "delay", "every", "down"),
     *("warning", "compute", "prompt_compute", "wait", "strict", "idle", "effective"),
 )
 """The fields of timeline actions whose values are durations."""
@@ -217,6 +220,7 @@ TemporaryAction: TypeAlias = (
     | Disturb
     | Pause
     | Slow
+    | ShareCpu
     | Skew
     | Reboot
     | FillDisk

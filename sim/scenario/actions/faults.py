@@ -170,8 +170,22 @@ class Slow(TemporaryNodeAction, frozen=True, kw_only=True, tag="slow"):
         return Resume(nodes=self.nodes)
 
 
+class ShareCpu(TemporaryNodeAction, frozen=True, kw_only=True, tag="share-cpu"):
+    """A fault that makes nodes share one slow processor, on which every event costs time.
+
+    The nodes take turns, so each message or timer of one node delays all others. Shards run at
+    their usual speed. A node that restarts leaves the processor.
+    """
+
+    cost: str = "1ms"
+    """Time for which each event occupies the processor."""
+
+    def undo(self) -> Resume:
+        return Resume(nodes=self.nodes)
+
+
 class Resume(NodeAction, frozen=True, kw_only=True, tag="resume"):
-    """An action that ends the `pause` and `slow` faults of the selected nodes."""
+    """An action that ends the `pause`, `slow` and `share-cpu` faults of the selected nodes."""
 
 
 class Skew(TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
