@@ -8,6 +8,9 @@ it down further.
 
 from __future__ import annotations
 
+from collections import deque
+
+from meshd.base.waits import REAL_TIME, Pace
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 WAKES = 8
@@ -45,14 +48,45 @@ ANSWER_MAX_NS = 4 * SECOND
 YIELD = 5
 """Delay of low-priority messages as a multiple of `slack_ns`, to make room for urgent ones."""
 
+LATE_STEP_NS = 50 * MILLISECOND
+"""Sustained lateness of timers, in real time, for each unit of the local health multiplier."""
+
+LATE_TIMERS = 3
+"""Number of timers in a row that must be late. A pause or a step of the clock delays only one."""
+
+MULTIPLIER_MAX = 32
+"""Largest factor by which an overloaded node stretches its timeouts."""
+
+HALF_LIFE_NS = 20 * SECOND
+"""Real time after which a multiplier that no late timers have confirmed is halved.
+
+Backing off relieves the node, so a multiplier that fell at once would bring the overload back.
+"""
+
 
 class LocalHealth:
     """Moving averages of how late this node's timers fire and its neighbours respond.
 
     All state machines of a node share one instance and use it to lengthen their timeouts.
+
+    Args:
+        pace: The pace of the node's clock.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, pace: Pace = REAL_TIME) -> None:
+        self._clock_pace = pace
+        self.multiplier = 1
+        """Lifeguard's local health multiplier, which is 1 unless this node's timers stay late.
+
+        Late answers do not raise it, because a slow link or a failing peer causes those too.
+        """
+        self.pace = pace
+        """The clock's pace times `multiplier`, for timeouts whose expiry adds work.
+
+        It must not stretch an interval on which another node relies, as that node may be healthy.
+        """
+        self._late_steps: deque[int] = deque(maxlen=LATE_TIMERS)
+        self._confirmed_at: Instant = 0
         self._late_ns: Duration = 0
         self._answered_ns: Duration = 0
         self.slack_ns: Duration = 0
@@ -71,6 +105,21 @@ class LocalHealth:
         if now - due_at > STALL_NS + self.slack_ns:
             self.stalled_at = now
         self.on_late_timer(max(0, now - due_at))
+        if now - due_at >= LATE_STEP_NS or self._late_steps or self.multiplier > 1:
+            self._update_multiplier(now - due_at, now)
+
+    def _update_multiplier(self, late_ns: Duration, now: Instant) -> None:
+        """Raise the multiplier to the least lateness of the latest timers, or let it decay."""
+        steps = self._late_steps
+        steps.append(self._clock_pace.real_ns(late_ns) // LATE_STEP_NS)
+        if steps[-1] < 1:
+            steps.clear()
+        needed = min(*steps, MULTIPLIER_MAX) if len(steps) == LATE_TIMERS else 1
+        halvings = self._clock_pace.real_ns(max(0, now - self._confirmed_at)) // HALF_LIFE_NS
+        if halvings or needed >= self.multiplier:
+            self.multiplier = max(needed, self.multiplier >> halvings)
+            self.pace = Pace(self._clock_pace.factor * self.multiplier)
+            self._confirmed_at = now
 
     def on_late_timer(self, late_ns: Duration) -> None:
         """Record that a timer fired `late_ns` after its deadline.
