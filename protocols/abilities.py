@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass
 
-from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, WORKERS_2
+from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, V7, WORKERS_2
 
 
 @dataclass(frozen=True, eq=False)
@@ -157,3 +157,6 @@ RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""
+
+FINAL_REVOCATION = Ability(V7)
+"""The node keeps a certificate revoked even if a later revocation list lacks it."""

@@ -1,17 +1,18 @@
 """Certificates, with which an operator vouches for a node's identity, site and roles.
 
 An operator is identified by an Ed25519 key, whose id has the same form as a node id. It revokes
-certificates by publishing a `Revocations` statement through gossip, and an access token by
-publishing a `TokenRevocation`.
+a certificate by publishing a `CertificateRevocation` through gossip, and an access token by
+publishing a `TokenRevocation`. Releases up to 0.6.0 read a list of `Revocations` instead.
 """
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     CERTIFICATE_BYTES_MAX,
     REVOKED_MAX,
@@ -22,6 +23,8 @@ from protocols.bounds import (
     Node_,
 )
 from protocols.errors import MALFORMED, ProtocolError
+from protocols.tag import tag_of
+from protocols.types import NodeId
 
 DOMAIN = b"meshd/certificate/1\n"
 """Domain separation prefix of certificate signatures.
@@ -31,6 +34,12 @@ It is prepended to the signed bytes, so that no other signed message can pass fo
 
 ELEMENTS = "elements"
 """The role that lets a node publish new orbital elements for any satellite of its operator."""
+
+ANY_HOLDER = 0
+"""The holder in a revocation that covers a serial number whichever node shows it."""
+
+Holder: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 31)]
+"""A hash of a node's id that is short enough for a full revocation list to fit into one record."""
 
 
 class Certificate(msgspec.Struct, frozen=True, array_like=True):
@@ -48,7 +57,7 @@ class Certificate(msgspec.Struct, frozen=True, array_like=True):
     not_before: Nanoseconds
     not_after: Nanoseconds
     serial: Count
-    """A number that is unique among the operator's certificates, used to revoke this one."""
+    """A random number by which the certificate is revoked. Its renewals keep it."""
 
 
 class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
@@ -61,13 +70,27 @@ class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
     signature: Annotated[bytes, Meta(max_length=64)]
 
 
-class Revocations(msgspec.Struct, frozen=True, array_like=True, tag="revocations"):
+class Revocations(LastFieldOptional, frozen=True, tag="revocations"):
     """An operator's certificate revocation list, which is published through gossip.
 
-    It lists the serial numbers of all certificates that the operator has revoked.
+    Releases up to 0.6.0 enforce only the latest list. Later ones keep the entries of every list.
     """
 
     serials: Annotated[tuple[Count, ...], Meta(max_length=REVOKED_MAX)]
+    holders: Annotated[tuple[Holder, ...], Meta(max_length=REVOKED_MAX)] | None = None
+    """The `holder_of` each serial number's node. A missing one counts as `ANY_HOLDER`."""
+
+
+class CertificateRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked-cert"):
+    """An operator's final statement that a certificate and its renewals are no longer valid.
+
+    On the wire, the tag is followed by the node and the serial number. Earlier releases therefore
+    carry one statement for each certificate.
+    """
+
+    node: Node_ | None
+    """The certificate's node, or None for an entry of a list that did not name it."""
+    serial: Count
 
 
 class TokenRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked-token"):
@@ -81,6 +104,11 @@ class TokenRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked
     """The token's id: the first 16 hex digits of the revocation id of its first Biscuit block."""
     until: Nanoseconds
     """The time at which the token expires anyway."""
+
+
+def holder_of(node: NodeId | None) -> int:
+    """Return the number that stands for a node in a revocation list, or `ANY_HOLDER` for None."""
+    return ANY_HOLDER if node is None else 1 + tag_of(node) % (1 << 31)
 
 
 _decode = msgspec.msgpack.Decoder(Certificate).decode

@@ -32,7 +32,12 @@ from protocols.bounds import (
     Slots,
     Text,
 )
-from protocols.certificate import Revocations, SignedCertificate, TokenRevocation
+from protocols.certificate import (
+    CertificateRevocation,
+    Revocations,
+    SignedCertificate,
+    TokenRevocation,
+)
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
@@ -267,6 +272,7 @@ Body: TypeAlias = (
     | SkyHoldings
     | HealthReport
     | TokenRevocation
+    | CertificateRevocation
 )
 """The content of any gossip statement that this release understands."""
 
@@ -284,10 +290,13 @@ KINDS: dict[type, str] = {
     SkyHoldings: "sky-held",
     HealthReport: "health",
     TokenRevocation: "revoked-token",
+    CertificateRevocation: "revoked-cert",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
-_WITH_SUBJECT: dict[str, type] = {KINDS[body]: body for body in (OutageSchedule, TokenRevocation)}
+_WITH_SUBJECT: dict[str, type] = {
+    KINDS[body]: body for body in (OutageSchedule, TokenRevocation, CertificateRevocation)
+}
 """The types of the bodies whose wire tag also names their subject, by the tag's first part."""
 
 
@@ -305,7 +314,7 @@ def kind_of(body: Body | UnknownBody) -> str:
 
     A newer statement replaces an older one with the same author and kind. An `Orbit` has a separate
     kind for each satellite, so that one author can publish elements for many. Likewise, an
-    `OutageSchedule` has one for each node, and a `TokenRevocation` for each token.
+    `OutageSchedule` has one for each node, and a revocation for each token or certificate.
     """
     if isinstance(body, UnknownBody):
         return body.kind
@@ -314,6 +323,8 @@ def kind_of(body: Body | UnknownBody) -> str:
         return f"{kind}/{body.node}"
     if isinstance(body, TokenRevocation):
         return f"{kind}/{body.token}"
+    if isinstance(body, CertificateRevocation):
+        return f"{kind}/{body.node or ''}/{body.serial}"
     return f"{kind}/{body.satellite}" if isinstance(body, Orbit) else kind
 
 
@@ -360,7 +371,7 @@ def sign(statement: Statement, signer: Signer) -> Record:
         fields = [*map(shortened, msgspec.structs.astuple(presence))]
         shorter = (KINDS[Presence], *(fields if presence.features else fields[:-1]))
         statement = msgspec.structs.replace(statement, body=shorter)
-    elif isinstance(statement.body, Beacon):
+    elif isinstance(statement.body, Beacon | Revocations):
         statement = msgspec.structs.replace(statement, body=shortened(statement.body))
     elif isinstance(state := statement.body, LinkState):
         links = [each if each.thin_bps else (each.peer, each.delay_ns) for each in state.standing]
@@ -368,7 +379,7 @@ def sign(statement: Statement, signer: Signer) -> Record:
     elif isinstance(statement.body, SuspicionReport):
         peers = [each if each.passes else (each.peer, each.epoch) for each in statement.body.peers]
         statement = msgspec.structs.replace(statement, body=(KINDS[SuspicionReport], peers))
-    elif isinstance(statement.body, OutageSchedule | TokenRevocation):
+    elif isinstance(statement.body, OutageSchedule | TokenRevocation | CertificateRevocation):
         tagged = (kind_of(statement.body), *msgspec.structs.astuple(statement.body))
         statement = msgspec.structs.replace(statement, body=tagged)
     data = msgspec.msgpack.encode(statement)
@@ -394,13 +405,13 @@ def read(record: Record) -> Statement:
         if kind in _WITH_SUBJECT:
             return _read_with_subject(record, head)
         raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
-    if isinstance(statement.body, OutageSchedule | TokenRevocation):
+    if isinstance(statement.body, OutageSchedule | TokenRevocation | CertificateRevocation):
         return _read_with_subject(record, read_head(record))
     return statement
 
 
 def _read_with_subject(record: Record, head: CarriedStatement) -> Statement:
-    """Decode a statement whose wire tag must name the node or the token that it is about."""
+    """Decode a statement whose wire tag must name the node, token or certificate it is about."""
     kind = head.body.kind.partition("/")[0]
     try:
         _, *fields = msgspec.msgpack.decode(record.statement)[4]

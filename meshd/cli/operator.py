@@ -38,6 +38,9 @@ FOLDER_VARIABLE = "MESHD_OPERATOR"
 BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
 
+_NAMES_SHOWN = 10
+"""Number of nodes or tokens that a warning names before it counts the rest."""
+
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""
 
@@ -241,6 +244,12 @@ def publish_records(client: Client, records: Sequence[Any]) -> None:
             for record in records[first : first + RECORDS_MAX]
         ]
         client.post("/v1/records", records=encoded)
+
+
+def abridged(names: list[str]) -> str:
+    """Join the first few names for a message, and count the rest."""
+    more = f" and {len(names) - _NAMES_SHOWN} more" if names[_NAMES_SHOWN:] else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
 def show(operator: Folder = None, at: At = None, json: Json = False) -> None:

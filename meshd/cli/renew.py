@@ -162,7 +162,7 @@ def _targets(authority: CertificateAuthority, listing: Mapping[str, Any]) -> lis
                 name=row["name"] if row else issued.site or issued.node,
                 ends_at=parse_time(row["not_after"], 0) if row else issued.not_after,
                 is_seen=row is not None,
-                is_revoked=issued.revoked or issued.serial in revoked,
+                is_revoked=issued.revoked or (row["revoked"] if row else issued.serial in revoked),
                 is_too_old=row is not None and not row["renewable"],
             )
     return list(targets.values())

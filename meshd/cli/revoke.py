@@ -15,9 +15,9 @@ from meshd.cli.operator import (
     ID_BYTES_MAX,
     At,
     Folder,
+    abridged,
     folder_of,
     instant_of,
-    node_in,
     publish_records,
 )
 from meshd.cli.output import (
@@ -26,7 +26,6 @@ from meshd.cli.output import (
 )
 from meshd.cli.tokens import TOKEN_ID, book_entry, names_certificate
 from meshd.client.connection import Client
-from meshd.host.adapters.address import in_base58
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols import abilities
 from protocols.errors import InputError, MeshError, NotFound
@@ -38,9 +37,6 @@ if TYPE_CHECKING:
 
 _NAME_CHARS = 64
 """Length of the longest name of a token. A longer text is taken for the token itself."""
-
-_NAMES_SHOWN = 10
-"""Number of nodes or tokens that a warning names before it counts the rest."""
 
 Which: TypeAlias = Annotated[
     list[str],
@@ -71,9 +67,9 @@ def revoke(
 ) -> None:
     """Revoke a certificate or a token and publish the revocation.
 
-    The daemon at --home gossips the revocation to the mesh. That of a certificate covers its
-    renewals. If no daemon is running, it is only saved in the operator's folder; run the command
-    again later to publish it.
+    The daemon at --home gossips the revocation to the mesh. That of a certificate is final, and
+    covers its renewals. If no daemon is running, it is only saved in the operator's folder; run the
+    command again later to publish it.
 
     A node's name is looked up at that daemon. A name that fits several nodes, or both a node and a
     token, is refused.
@@ -85,6 +81,8 @@ def revoke(
 
     Example: meshd operator revoke 5f1c09e2b7a4d368 --operator acme
     """
+    from meshd.cli.revoke_certificates import revoke_certificates
+
     text = " ".join(which).strip()
     if text == "-":
         text = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace").strip()
@@ -95,7 +93,7 @@ def revoke(
     elif unlisted:
         raise InputError("usage", "--unlisted takes a token's id, which has 16 hexadecimal digits")
     else:
-        _revoke_certificates(folder_of(operator), text, instant_of(at), home, json)
+        revoke_certificates(folder_of(operator), text, instant_of(at), home, json)
 
 
 def _find_node(folder: Path, text: str, home: Path | None) -> str | None:
@@ -128,57 +126,12 @@ def _find_node(folder: Path, text: str, home: Path | None) -> str | None:
     if len(nodes) > 1 or (nodes and tokens):
         choices = [*(f"node {node}" for node in nodes), *(f"token {token}" for token in tokens)]
         message = f"{text!r} is ambiguous, so nothing was revoked"
-        raise InputError("ambiguous-node", f"{message}; give an id: {_abridged(choices)}")
+        raise InputError("ambiguous-node", f"{message}; give an id: {abridged(choices)}")
     if named and not (nodes or tokens):
         message = f"the node {text} has no certificate from the operator in {folder}"
-        raise NotFound("unknown-certificate", f"{message}; give its operator with --operator")
+        advice = "give its operator with --operator, or its id if a copy of the folder signed it"
+        raise NotFound("unknown-certificate", f"{message}; {advice}")
     return nodes[0] if nodes else None
-
-
-def _revoke_certificates(
-    folder: Path, text: str, now: Instant, home: Path | None, json: bool
-) -> None:
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
-
-    name = in_base58(text) if text.isalnum() else node_in([text])
-    with CertificateAuthority.locked(folder) as authority:
-        record, revoked = authority.revoke(name, now)
-    published = True
-    try:
-        _publish_revocation(Client(home), record)
-    except MeshError as error:
-        if error.code != "no-daemon":
-            raise
-        published = False
-    if json:
-        rows = [{"serial": issued.serial, "node": issued.node} for issued in revoked]
-        print_json({"revoked": rows, "told": published})
-        return
-    for issued in revoked:
-        print_status(f"revoked: serial {issued.serial} of {issued.node}")
-    if published:
-        print_status("published: gossip brings it to every node")
-    else:
-        print_status(
-            "NOT PUBLISHED: no daemon runs here; run this again with --home of a daemon of the mesh"
-        )
-
-
-def _publish_revocation(client: Client, record: Any) -> None:
-    """Publish a revocation list, and warn of the nodes that it cannot reach.
-
-    The daemon closes its link to a revoked node at once, so a node that lies only behind that one
-    goes on trusting it. Revoked nodes themselves are no longer listed.
-    """
-    before = {row["node"] for row in client.get("/v1/nodes") if row["reachable"]}
-    publish_records(client, [record])
-    rows = client.get("/v1/nodes")
-    if cut_off := [row["name"] for row in rows if row["node"] in before and not row["reachable"]]:
-        print_warning(
-            f"the only path to {_abridged(cut_off)} led through a revoked node, which "
-            "may still be trusted there; give that part of the mesh another link with "
-            "`meshd connect`, or run this command again at one of its daemons"
-        )
 
 
 def _revoke_tokens(
@@ -199,7 +152,7 @@ def _revoke_tokens(
     if outdated:
         print_warning(
             "nodes of release 0.5.0 or earlier still accept a revoked token; "
-            f"upgrade {_abridged(outdated)}"
+            f"upgrade {abridged(outdated)}"
         )
     if json:
         rows = [{"id": token.id, "name": token.name} for token in tokens]
@@ -267,9 +220,4 @@ def _record_revoked(folder: Path, tokens: list[IssuedToken], now: Instant) -> No
     users = {token.user or token.id for token in tokens}
     valid = [each for each in read_tokens(folder) if each.state(now) == "issued"]
     if others := [each.id for each in valid if each.user in users]:
-        print_warning(f"other tokens of the same user stay valid: {_abridged(others)}")
-
-
-def _abridged(names: list[str]) -> str:
-    more = f" and {len(names) - _NAMES_SHOWN} more" if names[_NAMES_SHOWN:] else ""
-    return ", ".join(names[:_NAMES_SHOWN]) + more
+        print_warning(f"other tokens of the same user stay valid: {abridged(others)}")

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from meshd.core.holds import OwnerKind
 from protocols import LinkMessage
-from protocols.certificate import Revocations
+from protocols.certificate import CertificateRevocation, Revocations
 from protocols.priority import Priority
 from protocols.record import Body, Record
 from protocols.sky import SkyHoldings, SkyManifest
@@ -171,7 +171,7 @@ class SkyStatementAccepted:
     """A signal like `StatementAccepted` for the few statements that concern versions of the sky."""
 
     author: NodeId
-    body: SkyManifest | SkyHoldings | Revocations
+    body: SkyManifest | SkyHoldings | Revocations | CertificateRevocation
     issued_at: Instant
 
 

@@ -166,6 +166,7 @@ def trust_status(trust: Trust, now: Instant) -> TrustStatus:
             roles=list(certificate.roles),
             not_before=format_time(certificate.not_before),
             not_after=format_time(certificate.not_after),
+            revoked=trust.has_revoked(certificate),
         )
     return TrustStatus(
         open=policy.open,

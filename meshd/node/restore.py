@@ -41,7 +41,10 @@ ROW_POLICIES: dict[RowPolicy, tuple[str, ...]] = {
         *("standing-job/", "standing-result/", "standing-order/"),
         *("standing/", "bootstrap/", "bootstrap-older/", "own-certificate"),
     ),
-    RowPolicy.FACT: ("usage/", "expired/", "departed/", "remover/", "joined/", "expired-orders"),
+    RowPolicy.FACT: (
+        *("usage/", "expired/", "departed/", "remover/", "joined/", "expired-orders"),
+        "revoked/",
+    ),
     RowPolicy.SOFT_STATE: (
         *("sequence", "kept/", "sky/", "site/", "caller/", "steady-clock", "craft", "vacated/"),
         *("listed/", "listing/", "listing-excluded/", "problems", "health/", "standing-member/"),

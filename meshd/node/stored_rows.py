@@ -34,7 +34,7 @@ from meshd.network.forwarding.planned_gaps import JOINED_ROW, JoinRecord
 from meshd.network.forwarding.seeds import BOOTSTRAP_ROW, OLDER_ROW
 from meshd.network.forwarding.standing_links import STANDING_ROW
 from meshd.network.gossip.gossip import SEQUENCE_ROW
-from meshd.network.gossip.saved_statements import SAVED_ROW
+from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW, parse_revoked_key
 from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
 from meshd.network.letters.mailbox import (
     EARLY_ROW,
@@ -139,6 +139,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
 _KEY_READERS: dict[str, Callable[[str], object]] = {
     MAIL_ROW: partial(int, base=16),
     SITE_ROW: int,
+    REVOKED_ROW: parse_revoked_key,
     RESULT_ROW: lambda rest: int(rest[rest.rindex("/") + 1 :]),
 }
 """The parser of the rest of the key, for those key prefixes whose keys contain a number."""

@@ -106,7 +106,7 @@ from meshd.network.forwarding.echo import PING_PORT
 from meshd.network.letters.outbox import LETTER_PORT
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.placement.messenger import JOB_PORT
-from protocols.certificate import Revocations, TokenRevocation
+from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.children import CHILD_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import (
@@ -279,6 +279,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     SuspicionReport: (Part.MEMBERSHIP, Part.NEIGHBOURS),
     OutageSchedule: (Part.OUTAGES, Part.NEIGHBOURS),
     Revocations: (Part.TRUST, Part.NEIGHBOURS, Part.SCHEDULER, Part.HEALTH),
+    CertificateRevocation: (Part.TRUST, Part.NEIGHBOURS, Part.SCHEDULER, Part.HEALTH),
     TokenRevocation: (Part.TRUST, Part.NEIGHBOURS),
     HealthReport: (Part.NEIGHBOURS, Part.HEALTH),
     # Gossip, membership and trust.

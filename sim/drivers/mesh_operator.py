@@ -6,8 +6,14 @@ from collections.abc import Callable
 from typing import Any
 
 from meshd.core import BootstrapAddressChanged, DrainChanged, Draining, RecordsLoaded
+from meshd.core.trust.revoked_certificates import (
+    NOTHING_KNOWN,
+    KnownRevocations,
+    certificate_statements,
+    merged_list,
+)
 from meshd.orbits.sky import parse_duration
-from protocols.certificate import Revocations, decode_certificate
+from protocols.certificate import CertificateRevocation, decode_certificate
 from protocols.record import Record, Statement, sign
 from protocols.types import HOUR, SECOND, Instant, NodeId
 from sim.engine.host import Host
@@ -23,6 +29,9 @@ DRAIN_NS = 10 * SECOND
 REVOCATIONS_TTL_NS = 24_000 * HOUR
 """Lifetime of a simulated list of revoked certificates, which no simulation reaches."""
 
+SPARE = CertificateRevocation(NodeId("spare"), 1 << 39)
+"""The certificate that a stale copy of an operator's folder revokes. No simulated node has it."""
+
 
 class MeshOperator:
     """Performs the timeline actions `bootstrap`, `drain`, `undrain`, `renew` and `revoke`."""
@@ -31,10 +40,10 @@ class MeshOperator:
         self._world = world
         self._drained: dict[str, Instant] = {}
         """The time at which each drained node's drain began, by node name."""
-        self._revoked: dict[str, set[int]] = {}
-        """The serial numbers that each certificate authority has revoked, by its id."""
-        self._lists: dict[str, Record] = {}
-        """The newest signed revocation list of each certificate authority, by its id."""
+        self._revoked: dict[NodeId, list[CertificateRevocation]] = {}
+        """The certificates that each certificate authority has revoked, by its id."""
+        self._sequence = 0
+        """The sequence number of the latest revocation list."""
         self.table: dict[type, Callable[[Any], None]] = {
             Bootstrap: self._bootstrap,
             Drain: self._drain,
@@ -47,7 +56,7 @@ class MeshOperator:
     def recover(self) -> None:
         """End all drains, and publish the revocations again in case a fault has lost them."""
         self._undrain(Undrain(nodes=tuple(self._drained)))
-        if self._lists:
+        if self._revoked:
             self._world.call_after(0, self._publish)
 
     def _bootstrap(self, action: Bootstrap) -> None:
@@ -93,22 +102,41 @@ class MeshOperator:
             certificate = decode_certificate(host.config.trust.certificate)
             if host.name not in world.revoked:
                 world.revoked.add(host.name)
-                self._add_to_list(NodeId(certificate.operator), certificate.serial)
+                revocation = CertificateRevocation(certificate.node, certificate.serial)
+                self._revoked.setdefault(certificate.operator, []).append(revocation)
+            if action.stale_after:
+                delay_ns = parse_duration(action.stale_after)
+                world.call_after(delay_ns, self._publish_stale, certificate.operator)
         self._publish()
 
-    def _add_to_list(self, authority: NodeId, serial: int) -> None:
+    def _publish(self) -> None:
+        """Load all revocations at the first trusted node, merged with those that it knows."""
+        for host in self._trusted_hosts()[:1]:
+            records: list[Record] = []
+            for authority, own in self._revoked.items():
+                records += self._sign(authority, own, host.running.gossip.revocations(authority))
+            self._world.inject(host, RecordsLoaded(tuple(records)))
+
+    def _publish_stale(self, authority: NodeId) -> None:
+        """Revoke from a copy of the folder that knows no other revocation, and whose list wins.
+
+        That happens at a node which is out of contact, or with the command of release 0.6.0.
+        """
+        for host in self._trusted_hosts()[-1:]:
+            self._world.inject(host, RecordsLoaded(self._sign(authority, [SPARE], NOTHING_KNOWN)))
+
+    def _trusted_hosts(self) -> list[Host]:
+        running = (host for host in self._world.hosts.values() if host.node is not None)
+        return [host for host in running if host.name not in self._world.revoked]
+
+    def _sign(
+        self, authority: NodeId, own: list[CertificateRevocation], known: KnownRevocations
+    ) -> tuple[Record, ...]:
         world = self._world
-        serials = self._revoked.setdefault(authority, set())
-        serials.add(serial)
-        body = Revocations(tuple(sorted(serials)))
-        statement = Statement(authority, len(serials), world.now, REVOCATIONS_TTL_NS, body)
+        self._sequence = max(self._sequence, known.sequence) + 1
+        body = merged_list(own, known)
+        listed = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, body)
         name = f"operator-{world.authorities.ids.index(authority)}"
         key = signer_of(world.options.signatures, world.seed, name, authority)
-        self._lists[authority] = sign(statement, key)
-
-    def _publish(self) -> None:
-        """Load the revocation lists at the first running node that is not revoked itself."""
-        running = (host for host in self._world.hosts.values() if host.node is not None)
-        host = next((each for each in running if each.name not in self._world.revoked), None)
-        if host is not None:
-            self._world.inject(host, RecordsLoaded(tuple(self._lists.values())))
+        statements = [*certificate_statements(authority, own, known), listed]
+        return tuple(sign(each, key) for each in statements)

@@ -113,6 +113,7 @@ class LastingFaults:
             "permanent loss": (0.12, self._permanent_loss),
             "lost disk": (0.15, self._lost_disk),
             "revocation": (0.20, self._revocation),
+            "stale folder": (0.50, self._stale_folder),
             "late joiner": (0.15, self._late_joiner),
             "drain": (0.15, self._drain),
             "bootstrap": (0.25, self._bootstrap),
@@ -150,6 +151,13 @@ class LastingFaults:
                 self._submit(rng, "doomed", at_s - 3, source=name, estimate_s=20.0)
             self.gone.add(name)
             self._add("revocation", Revoke(nodes=(name,)), at_s)
+
+    def _stale_folder(self, rng: Random) -> None:
+        """Revoke from an old copy of the operator's folder, as a revocation spreads or later."""
+        for index, action in enumerate(self.timeline):
+            if isinstance(action, Revoke):
+                delay = _seconds(rng, 0.001, rng.choice((0.1, 20)))
+                self.timeline[index] = replace(action, stale_after=delay)
 
     def _late_joiner(self, rng: Random) -> None:
         name = rng.choice(self._scope.names)

@@ -40,6 +40,7 @@ from sim.invariants.removals import RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.reuse import ReusedOutputs
+from sim.invariants.revocations import FinalRevocations
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
 from sim.invariants.sky import SkyAgreement
@@ -81,6 +82,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     ServiceContinuity,
     StandingResults,
     StandingOutcomes,
+    FinalRevocations,
     RevokedJobs,
     RemovedJobs,
     OperatorSeparation,

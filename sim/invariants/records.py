@@ -16,6 +16,7 @@ from protocols.certificate import (
     DOMAIN,
     ELEMENTS,
     Certificate,
+    CertificateRevocation,
     Revocations,
     SignedCertificate,
     TokenRevocation,
@@ -174,7 +175,7 @@ class RecordAuthorization(Invariant):
         author = NodeId(statement.author)
         body = statement.body
         operators = [operator.id for operator in host.config.trust.operators]
-        if isinstance(body, Revocations | TokenRevocation):
+        if isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
             return author in operators
         if isinstance(body, Presence):
             certificate = self._certificate(host, author, body.certificate)

@@ -43,6 +43,7 @@ from sim.scenario.actions import (
     Reboot,
     RegionalAction,
     Renew,
+    Revoke,
     Submit,
 )
 from sim.scenario.dishes import with_access
@@ -396,9 +397,11 @@ def _check_action(action: Action, prefix: str) -> None:
 
 
 def _check_own_keys(action: Action, prefix: str) -> None:
-    """Check the keys of a `renew`, a `reboot` or a `flip-bit`. `prefix` begins each key path."""
+    """Check the keys that only one kind of action has. `prefix` begins each key path."""
     if isinstance(action, Renew):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
+    if isinstance(action, Revoke) and action.stale_after:
+        _check_lifetime(action.stale_after, f"{prefix}stale_after")
     if isinstance(action, Reboot):
         _parse(parse_duration, action.down, f"{prefix}down")
         error_ns = _parse(parse_duration, action.by.removeprefix("-"), f"{prefix}by")

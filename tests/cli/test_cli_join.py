@@ -68,9 +68,9 @@ def reachable(home: Path) -> list[str]:
     return [row["name"] for row in rows if row["reachable"] and row["state"] == "alive"]
 
 
-def issued(folder: Path) -> list[tuple[int, str]]:
+def issued(folder: Path) -> list[str]:
     shown = meshd("operator", "show", "--json", "--operator", str(folder / "acme")).json
-    return [(row["serial"], row["node"]) for row in shown["certificates"]]
+    return [row["node"] for row in shown["certificates"]]
 
 
 @pytest.mark.extended
@@ -86,7 +86,7 @@ def test_a_token_admits_one_node_and_is_kept_nowhere(folder: Path) -> None:
         assert "has been used" in meshd("up", "-d", "--join", token, home=folder / "c").err
         c = up(folder / "c", "--name", "c", MESHD_JOIN=other_token)
         assert second.wait(patience.HUNG_S) == 0
-    assert issued(folder)[1:] == [(2, b["id"]), (3, c["id"])]
+    assert issued(folder)[1:] == [b["id"], c["id"]]
     until(lambda: reachable(folder / "c") == ["a", "b", "c"], WITHIN_S)
 
     for facts in (b, c):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.host.adapters.certificate_authority import CertificateAuthority
 from tests.cli.conftest import WITHIN_S, Homes, meshd, up
 from tests.patience import until
 
@@ -36,7 +37,8 @@ def test_certificates_are_signed_shown_and_revoked(acme: Path, tmp_path: Path) -
     assert "ONE-1" in operator(acme, "show")[1]
     home = ("--home", str(tmp_path / "nobody"))
     code, _, err = operator(acme, "revoke", NODE, *home)
-    assert code == 0 and "revoked: serial 1" in err and "NOT PUBLISHED" in err
+    (issued,) = CertificateAuthority.open(acme).book.certificates
+    assert code == 0 and f"revoked: serial {issued.serial} " in err and "NOT PUBLISHED" in err
     assert "revoked" in operator(acme, "show")[1]
     assert "[unknown-certificate]" in operator(acme, "revoke", "9", *home)[2]
     assert "[bad-node-id]" in operator(acme, "sign", "alice")[2]

@@ -97,7 +97,9 @@ def test_revocations_pass_release_0_5_0_and_outlast_its_lists(acme: Path, tmp_pa
         assert operator(stale, "revoke", "0" * 16, "--unlisted").code == 0
         for _ in range(2):
             mesh.released("operator", "revoke", NODE, *signer, "--home", str(tmp_path / "near"))
-        assert fails(operator(stale, "revoke", "3"), "stale-revocations")
+        far = (mesh.facts["far"]["id"], "--home", str(tmp_path / "near"))
+        with pytest.raises(AssertionError, match="stale-revocations"):
+            mesh.released("operator", "revoke", *far, "--operator", str(stale))
         assert operator(acme, "show").json["tokens"][0]["state"] == "revoked"
         until(lambda: revoked() == {named["id"], earlier["id"], "0" * 16}, WITHIN_S)
 

@@ -50,7 +50,8 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
     names = ("bob", "twin", "twin", "alice")
     nodes = {sign(acme, str(number)): name for number, name in enumerate(names)} | {"x": "foreign"}
     rows = [{"node": node, "name": name, "reachable": True} for node, name in nodes.items()]
-    monkeypatch.setattr(Client, "get", lambda *_: rows)
+    answers = {"/v1/nodes": rows, "/v1/certificates": {"revoked": {}}}
+    monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
     record_tokens(acme, [IssuedToken("a" * 16, "alice")])
     assert refusal(acme, "twin") == refusal(acme, "alice") == "ambiguous-node"
     assert refusal(acme, "foreign") == "unknown-certificate"

@@ -75,7 +75,7 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     fast_group.join(b, c)
     await until(lambda: linked(a, b) and linked(b, c))
     await until(lambda: len(a.node.router.directory.members) == 3)
-    record, _ = acme.revoke(c.identity.node_id, fast_group.shared.clock.now())
+    (record,) = acme.revoke(c.identity.node_id, fast_group.shared.clock.now()).statements
     assert await a.api.records.load(RecordsRequest([msgspec.msgpack.encode(record)])) == ACCEPTED
     await until(lambda: not linked(b, c))  # by gossip
     await until(lambda: c.identity.node_id not in a.node.router.directory.members)
@@ -83,7 +83,7 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     again = await fast_group.up("b", b.config)  # the revocation survives a restart
     fast_group.join(c, again)
     assert await first_refusal(again) == "certificate-revoked"
-    assert again.api.nodes.status().trust.revoked == {acme.id: [3]}
+    assert again.api.nodes.status().trust.revoked == {acme.id: [acme.book.certificates[2].serial]}
 
 
 @pytest.mark.long
@@ -337,14 +337,14 @@ def test_serials_and_sequences_are_never_used_twice(tmp_path: Path) -> None:
     serials = [acme.certify(node, "", (), 0, DAY)[1].serial for _ in range(2)]
     again = CertificateAuthority.open(acme.folder)
     serials.append(again.certify(node, "", (), 0, DAY)[1].serial)
-    assert serials == [1, 2, 3]
-    first, certificates = again.revoke("2", SECOND)
-    second, _ = CertificateAuthority.open(acme.folder).revoke(node, SECOND)
-    assert [certificate.serial for certificate in certificates] == [2]
-    statements = [msgspec.msgpack.decode(record.statement) for record in (first, second)]
+    assert len(set(serials)) == 3
+    first = again.revoke(str(serials[1]), SECOND)
+    second = CertificateAuthority.open(acme.folder).revoke(node, SECOND)
+    assert [certificate.serial for certificate in first.matching] == [serials[1]]
+    statements = [msgspec.msgpack.decode(each.listed.statement) for each in (first, second)]
     assert [(statement[1], statement[4][1]) for statement in statements] == [
-        (1, [2]),
-        (2, [1, 2, 3]),
+        (1, [serials[1]]),
+        (2, sorted(serials)),
     ]
     with pytest.raises(NotFound):
         again.revoke("77", SECOND)

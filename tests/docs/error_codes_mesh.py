@@ -336,7 +336,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "operator-exists": ("The folder already contains an operator.", "Choose another name."),
         "bad-book": (
             "The operator's list of issued certificates or tokens cannot be read.",
-            "Restore it from a backup: serial numbers must never be reused.",
+            "Restore it from a backup, even an old one.",
         ),
         "unknown-certificate": (
             "The operator has not issued such a certificate.",
@@ -352,11 +352,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "stale-revocations": (
             "The mesh has a later list of revoked certificates, so this one is not in force.",
-            "Revoke from the latest copy of the operator's folder.",
+            "Revoke again, with a command and a daemon of release 0.7.0 or later.",
         ),
         "revocations-full": (
-            "The operator's revocation list is full.",
-            "Wait until the oldest revoked certificates expire.",
+            "The operator's revocation list is full, or a node's set of its revocations.",
+            "The list has room when revoked certificates expire. A full set needs a new operator.",
         ),
         "bad-record": (
             "The record is malformed, or of a type that cannot be published manually.",

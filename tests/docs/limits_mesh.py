@@ -274,7 +274,24 @@ TUNNELS = (
 
 OPERATORS = (
     Limit("operators that one daemon trusts", "meshd.core.trust:OPERATORS_MAX", "", "bad-trust"),
-    Limit("revoked certificates of one operator", "protocols:REVOKED_MAX", "", "revocations-full"),
+    Limit(
+        "revocations that a node keeps for one operator",
+        "meshd.core.trust:REVOKED_CERTIFICATES_MAX",
+        "",
+        "revocations-full",
+    ),
+    Limit(
+        "attempts to publish a revocation list",
+        "meshd.cli.revoke_certificates:ATTEMPTS_MAX",
+        "",
+        "stale-revocations",
+    ),
+    Limit(
+        "revoked certificates of one operator that have not expired",
+        "protocols:REVOKED_MAX",
+        "",
+        "revocations-full",
+    ),
     Limit(
         "nodes for which one daemon holds renewals",
         "meshd.network.membership:RENEWALS_MAX",

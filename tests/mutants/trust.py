@@ -8,7 +8,7 @@ from protocols.certificate import Revocations
 from protocols.errors import ProtocolError
 from protocols.record import Orbit, Presence
 from tests.mutants.registry import mutant
-from tests.mutants.seed_kinds import EXPIRED_CERTIFICATES
+from tests.mutants.seed_kinds import EXPIRED_CERTIFICATES, REVOCATIONS
 
 
 @mutant(
@@ -85,6 +85,18 @@ def any_author_revokes(original):
             original(self, statement, now)
 
     return check
+
+
+@mutant(
+    "a revocation list replaces all earlier revocations", Trust, "_on_revoked", among=REVOCATIONS
+)
+def list_undoes_revocations(original):
+    def on_revoked(self, operator, body, now):
+        if isinstance(body, Revocations):
+            self._revoked.pop(operator, None)
+        return original(self, operator, body, now)
+
+    return on_revoked
 
 
 @mutant("elements are not checked", Trust, "_check")

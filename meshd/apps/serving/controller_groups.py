@@ -27,6 +27,7 @@ from meshd.apps.serving.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FI
 from meshd.apps.serving.model_workers import PATIENCE_NS
 from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
 from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
+from meshd.core.trust.revoked_certificates import is_covered
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
@@ -204,7 +205,7 @@ class ControllerGroups:
         stored = group.deployment.origin_certificate
         if stored is None or member is not None or not (group.is_controller and group.is_current):
             return False
-        return stored[1] in node.trust.revoked.get(stored[0], ())
+        return is_covered(node.trust.revoked_by(stored[0]), origin, stored[1])
 
     def _make_room(self) -> bool:
         """Return whether another group fits, after evicting the oldest tombstone if necessary."""

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.revoked_certificates import RevokedSerial, is_covered
 from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.record import Signer, Verifier
@@ -27,8 +28,8 @@ CERTIFICATE_ERRORS = (
 DUE_NS = 30 * 24 * HOUR
 """Time before its expiry from which a certificate is due for renewal, unless it is short-lived."""
 
-Revoked = Mapping[NodeId, Collection[int]]
-"""A map from each operator to the serial numbers of the certificates that it has revoked."""
+Revoked = Mapping[NodeId, Collection[RevokedSerial]]
+"""A map from each operator to the certificates that it has revoked."""
 
 
 def seal(certificate: Certificate, signer: Signer) -> SignedCertificate:
@@ -67,7 +68,7 @@ def verify_certificate(
 
 def invalid_reason(certificate: Certificate, now: Instant, revoked: Revoked) -> str:
     """Return an error code if a certificate is revoked, not yet valid or expired, or else ""."""
-    if certificate.serial in revoked.get(NodeId(certificate.operator), ()):
+    if is_covered(revoked.get(certificate.operator, ()), certificate.node, certificate.serial):
         return "certificate-revoked"
     if now < certificate.not_before:
         return "certificate-not-yet"
@@ -86,8 +87,8 @@ def due_at(certificate: Certificate) -> Instant:
 def renewed(certificate: Certificate, begin: Instant, lifetime_ns: Duration) -> Certificate:
     """Return the renewal of a certificate, which differs only in its validity period.
 
-    It keeps the serial number, so one entry in a revocation list covers a certificate and all of
-    its renewals, even those that the author of the list has never seen.
+    It keeps the serial number, so one revocation covers a certificate and all of its renewals, even
+    those that the author of the revocation has never seen.
     """
     return msgspec.structs.replace(certificate, not_before=begin, not_after=begin + lifetime_ns)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple, Protocol
@@ -22,12 +22,19 @@ from meshd.core import (
 )
 from meshd.core.trust.certificates import invalid_reason, renews, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.revoked_certificates import (
+    REVOKED_CERTIFICATES_MAX,
+    RevokedSerial,
+    entries_of,
+    is_covered,
+)
 from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.orbits.sky.element_schedule import AHEAD_MAX_NS, TICK_NS, elements_of, epoch_error
 from meshd.orbits.sky.elements import check_elements
 from protocols.certificate import (
     ELEMENTS,
     Certificate,
+    CertificateRevocation,
     Revocations,
     SignedCertificate,
     TokenRevocation,
@@ -105,7 +112,8 @@ class Trust:
         self._me = me
         self.policy = policy
         self._verifier = verifier
-        self._revoked: dict[NodeId, frozenset[int]] = {}
+        self._revoked: dict[NodeId, set[RevokedSerial]] = {}
+        """The revoked certificates of each operator. No entry is ever removed."""
         self.revoked_tokens = RevokedTokens()
         self._certificates: dict[NodeId, Certificate] = {}
         """The latest certificate of each node, which was valid when the node presented it."""
@@ -192,8 +200,13 @@ class Trust:
         return self._certificates.get(node, refused if refused and refused.node == node else None)
 
     def has_revoked(self, certificate: Certificate) -> bool:
-        """Return whether a certificate is on its operator's revocation list, as known here."""
-        return certificate.serial in self._revoked.get(NodeId(certificate.operator), ())
+        """Return whether a certificate's operator has revoked it, as far as is known here."""
+        entries = self.revoked_by(certificate.operator)
+        return is_covered(entries, certificate.node, certificate.serial)
+
+    def revoked_by(self, operator: NodeId) -> Collection[RevokedSerial]:
+        """Return the certificates that an operator is known to have revoked, in no order."""
+        return self._revoked.get(operator, ())
 
     @property
     def certificates(self) -> Mapping[NodeId, Certificate]:
@@ -205,7 +218,10 @@ class Trust:
         """The serial numbers of the revoked certificates known to this node, sorted, by
         operator.
         """
-        return {node: tuple(sorted(serials)) for node, serials in sorted(self._revoked.items())}
+        return {
+            operator: tuple(sorted({each.serial for each in entries}))
+            for operator, entries in sorted(self._revoked.items())
+        }
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -234,9 +250,10 @@ class Trust:
 
     def _on_statement(self, event: StatementAccepted, now: Instant) -> list[Effect]:
         match event:
-            case StatementAccepted(author=author, body=Revocations(serials=serials)):
-                self._revoked[author] = frozenset(serials)
-                return self._review(now)
+            case StatementAccepted(
+                author=author, body=Revocations() | CertificateRevocation() as body
+            ):
+                return self._on_revoked(author, body, now)
             case StatementAccepted(author=author, body=TokenRevocation() as revocation):
                 self.revoked_tokens.add(author, revocation)
             case StatementAccepted(author=author, body=Presence(certificate=sealed)):
@@ -245,6 +262,14 @@ class Trust:
             case _:
                 pass
         return []
+
+    def _on_revoked(
+        self, operator: NodeId, body: Revocations | CertificateRevocation, now: Instant
+    ) -> list[Effect]:
+        self._revoked.setdefault(operator, set()).update(entries_of(body))
+        node = body.node if isinstance(body, CertificateRevocation) else None
+        # A start replays every revocation, and a review reads every certificate.
+        return self._review(now) if node is None or node in self._certificates else []
 
     def next_deadline(self) -> Instant | None:
         if self._next_expiry is None or self._steady is None:
@@ -345,9 +370,8 @@ class Trust:
             self.sky_authority(author, body.certificate, statement.issued_at)
         elif isinstance(body, OutageSchedule):
             self.check_schedule(author, body, now)
-        elif isinstance(body, Revocations | TokenRevocation):
-            if not self.policy.trusts(author):
-                raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
+        elif isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
+            self._check_revocation(author, body)
         elif self.policy.open or (
             isinstance(statement, CarriedStatement) and self.policy.trusts(author)
         ):
@@ -362,6 +386,18 @@ class Trust:
             raise ProtocolError(UNKNOWN, f"{author} has not shown its certificate")
         elif code := invalid_reason(self._certificates[author], now, self._revoked):
             raise ProtocolError(code, f"the certificate of {author} is not valid")
+
+    def _check_revocation(
+        self, author: NodeId, body: Revocations | CertificateRevocation | TokenRevocation
+    ) -> None:
+        if not self.policy.trusts(author):
+            raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
+        known = self.revoked_by(author)
+        if isinstance(body, TokenRevocation) or len(known) < REVOKED_CERTIFICATES_MAX:
+            return
+        if any(entry not in known for entry in entries_of(body)):
+            message = f"{author} has already revoked {len(known)} certificates"
+            raise ProtocolError("revocations-full", message)
 
     def check_schedule(self, author: NodeId, schedule: OutageSchedule, now: Instant) -> None:
         """Check that an outage schedule comes from the node that it is about, or its operator.

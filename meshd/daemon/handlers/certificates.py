@@ -8,6 +8,7 @@ from meshd.core import RenewalWanted
 from meshd.daemon.api.schema.certificates import (
     CertificateList,
     NodeCertificate,
+    OperatorRevocations,
     RenewalInfo,
     RenewalRequest,
 )
@@ -35,6 +36,7 @@ class CertificatesApi:
             operators=[operator.id for operator in self._trust.policy.operators],
             revoked={operator: list(serials) for operator, serials in self._trust.revoked.items()},
             certificates=sorted(rows, key=lambda row: row.name),
+            revocations={each: self._revocations(each) for each in self._trust.revoked},
         )
 
     async def renew(self, request: RenewalRequest) -> CertificateList:
@@ -55,6 +57,15 @@ class CertificatesApi:
             self._renewals.check(sealed, context.clock.now())
             await context.driver.submit(RenewalWanted(sealed))
         return self.list_certificates()
+
+    def _revocations(self, operator: NodeId) -> OperatorRevocations:
+        known = self._context.node.gossip.revocations(operator)
+        entries = sorted(known.entries)
+        return OperatorRevocations(
+            sequence=known.sequence,
+            serials=[each.serial for each in entries],
+            holders=[each.holder for each in entries],
+        )
 
     def _row(self, node: NodeId) -> NodeCertificate:
         held = self._renewals.held.get(node)

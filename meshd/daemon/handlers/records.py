@@ -6,6 +6,7 @@ import msgspec
 
 from meshd.core import BootstrapAddressChanged, RecordsLoaded
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.trust.revoked_certificates import entries_of
 from meshd.daemon.api.schema import (
     BootstrapAnswer,
     BootstrapNode,
@@ -16,7 +17,7 @@ from meshd.daemon.api.schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.address import validate_address
 from protocols.bounds import RECORDS_MAX
-from protocols.certificate import Revocations, TokenRevocation
+from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.errors import InputError, MeshError
 from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
@@ -25,7 +26,14 @@ from protocols.sky import SkyManifest
 ANSWER_S = 10.0
 """Timeout for the node's gossip state to include the records that a client has loaded."""
 
-_LOADABLE = (Revocations, TokenRevocation, Orbit, SkyManifest, OutageSchedule)
+_LOADABLE = (
+    Revocations,
+    CertificateRevocation,
+    TokenRevocation,
+    Orbit,
+    SkyManifest,
+    OutageSchedule,
+)
 """The kinds of statement that a client may load."""
 
 _record = msgspec.msgpack.Decoder(Record)
@@ -75,7 +83,9 @@ class RecordsApi:
         statement = entry.statement
         if not isinstance(statement.body, Revocations):
             return
-        if set(statement.body.serials) - set(self._node.trust.revoked.get(statement.author, ())):
+        if set(entries_of(statement.body)).difference(
+            self._node.trust.revoked_by(statement.author)
+        ):
             message = (
                 f"the revocation is not in force: its list has the number {statement.sequence}, "
                 f"but the mesh already has list {self._node.gossip.sequence(entry.tag)}; "

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import fcntl
-from collections.abc import Iterator, Mapping
+import secrets
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -13,11 +15,17 @@ from meshd.base.intake.documents import (
     format_toml,
 )
 from meshd.core.trust.certificates import seal
+from meshd.core.trust.revoked_certificates import (
+    NOTHING_KNOWN,
+    KnownRevocations,
+    certificate_statements,
+    merged_list,
+)
 from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.identity import Identity, load, load_or_create
 from protocols.bounds import REVOKED_MAX
-from protocols.certificate import Certificate, Revocations, SignedCertificate
+from protocols.certificate import Certificate, CertificateRevocation, SignedCertificate
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR, Duration, Instant, NodeId
@@ -34,6 +42,12 @@ BOOK = "certificates.json"
 REVOCATIONS_TTL_NS = 3_650 * 24 * HOUR
 """Time to live of a revocation list: ten years, longer than any certificate should be valid."""
 
+SERIALS = range(1, (1 << 40) - (1 << 20))
+"""The serial numbers of new certificates.
+
+The wire format ends at 2^40. Release 0.6.0 counts on from a folder's highest, so it is left room.
+"""
+
 
 class IssuedCertificate(msgspec.Struct, frozen=True):
     """The operator's record of one certificate that it has signed, and whether it is revoked.
@@ -49,16 +63,30 @@ class IssuedCertificate(msgspec.Struct, frozen=True):
     not_after: Instant
     revoked: bool = False
 
+    @property
+    def revocation(self) -> CertificateRevocation:
+        """The body of the statement that would revoke this certificate."""
+        return CertificateRevocation(self.node, self.serial)
+
 
 class IssuedCertificates(msgspec.Struct, frozen=True):
-    """The operator's persistent record, which ensures that no serial or sequence number
-    is reused.
-    """
+    """The operator's persistent record of its certificates, in the order of their issue."""
 
     name: str
     sequence: int = 0
     """The sequence number of the last gossip statement that the operator signed."""
     certificates: tuple[IssuedCertificate, ...] = ()
+
+
+class SignedRevocations(NamedTuple):
+    """The records that publish all of an operator's revocations, after it has added some."""
+
+    matching: tuple[CertificateRevocation, ...]
+    """The certificates that the operator has just named."""
+    statements: tuple[Record, ...]
+    """One record for each revoked certificate."""
+    listed: Record
+    """The revocation list, for releases up to 0.6.0."""
 
 
 class CertificateAuthority:
@@ -118,7 +146,7 @@ class CertificateAuthority:
         try:
             book = msgspec.json.decode((folder / BOOK).read_bytes(), type=IssuedCertificates)
         except (OSError, msgspec.DecodeError) as error:
-            advice = "restore it from a backup, because serial numbers must never be reused"
+            advice = "restore it from a backup, even an old one"
             message = f"cannot read {folder / BOOK}: {error}; {advice}"
             raise MeshError("bad-book", message) from None
         return cls(folder, identity, book)
@@ -128,7 +156,7 @@ class CertificateAuthority:
     def locked(cls, folder: Path) -> Iterator[CertificateAuthority]:
         """Load the operator like `open`, and keep other processes from signing during the block.
 
-        Commands that sign at the same time would otherwise use the same serial number.
+        Commands that sign at the same time would otherwise overwrite each other's records.
         """
         cls.open(folder)  # This reports a missing or unusable key.
         with (folder / KEY).open("rb") as key:
@@ -140,11 +168,14 @@ class CertificateAuthority:
     ) -> tuple[SignedCertificate, IssuedCertificate]:
         """Issue a certificate for a node, and return it together with the operator's record of it.
 
-        The certificate is valid for `lifetime_ns` from `begin`. Its serial number is saved to disk
-        before it is signed.
+        The certificate is valid for `lifetime_ns` from `begin`. It is recorded on disk before it is
+        signed. Its serial number is random, so that two copies of the folder do not issue the same.
         """
         check_claims(site, roles)
-        serial = max((issued.serial for issued in self.book.certificates), default=0) + 1
+        taken = {issued.serial for issued in self.book.certificates}
+        serial = secrets.choice(SERIALS)
+        while serial in taken:
+            serial = secrets.choice(SERIALS)
         issued = IssuedCertificate(serial, node, site, roles, begin, begin + lifetime_ns)
         certificates = (*self.book.certificates, issued)
         self._keep(msgspec.structs.replace(self.book, certificates=certificates))
@@ -177,52 +208,61 @@ class CertificateAuthority:
         self._keep(msgspec.structs.replace(self.book, certificates=tuple(book.values())))
         return [seal(each, self._identity.sign) for each in renewals]
 
-    def revoke(self, which: str, now: Instant) -> tuple[Record, tuple[IssuedCertificate, ...]]:
+    def revoke(
+        self,
+        which: str,
+        now: Instant,
+        known: KnownRevocations = NOTHING_KNOWN,
+        shown: Iterable[CertificateRevocation] = (),
+    ) -> SignedRevocations:
         """Revoke one certificate, or all certificates of a node, including their renewals.
+
+        Expired certificates stay in the list while there is room, the latest first. A copy of this
+        folder may have renewed one, and a version of the sky outlives its certificate.
 
         Args:
             which: A serial number or a node id.
             now: The issue time of the new revocation list.
-
-        Returns:
-            The signed revocation list, and the certificates that matched.
+            known: The mesh's revocations. The new list includes them, and has a higher number.
+            shown: The certificates in use in the mesh, which a copy of the folder may have signed.
 
         Raises:
             NotFound: "unknown-certificate" if no certificate matches.
-            InputError: "revocations-full" if the list would be too long.
+            InputError: "ambiguous-node" if several nodes have the serial number, or
+                "revocations-full" if more than `REVOKED_MAX` revoked certificates are unexpired.
         """
-        matching = [
-            issued
-            for issued in self.book.certificates
-            if which in (str(issued.serial), issued.node)
-        ]
+        matching = self._matching(which, shown)
+        certificates = tuple(
+            msgspec.structs.replace(each, revoked=each.revoked or each.revocation in matching)
+            for each in self.book.certificates
+        )
+        revoked = [each for each in certificates if each.revoked]
+        revoked.sort(key=lambda each: each.not_after, reverse=True)
+        valid = [each.revocation for each in revoked if now < each.not_after]
+        expired = [each.revocation for each in revoked if now >= each.not_after]
+        if len(valid) > REVOKED_MAX:
+            message = f"{len(valid)} certificates are revoked; the limit is {REVOKED_MAX}"
+            raise InputError("revocations-full", message)
+        sequence = max(self.book.sequence, known.sequence)
+        self.book = msgspec.structs.replace(self.book, certificates=certificates, sequence=sequence)
+        body = merged_list([*valid, *matching], known, expired)
+        (listed,) = self.sign_statements((body,), now, REVOCATIONS_TTL_NS)
+        statements = certificate_statements(self.id, [*matching, *valid, *expired], known)
+        records = tuple(sign(each, self._identity.sign) for each in statements)
+        return SignedRevocations(matching, records, listed)
+
+    def _matching(
+        self, which: str, shown: Iterable[CertificateRevocation]
+    ) -> tuple[CertificateRevocation, ...]:
+        candidates = dict.fromkeys([*(each.revocation for each in self.book.certificates), *shown])
+        matching = tuple(each for each in candidates if which in (str(each.serial), each.node))
         if not matching:
             message = f"no certificate {which!r}; meshd operator show lists them"
             raise NotFound("unknown-certificate", message)
-        serials = {issued.serial for issued in matching}
-        certificates = tuple(
-            msgspec.structs.replace(issued, revoked=issued.revoked or issued.serial in serials)
-            for issued in self.book.certificates
-        )
-        self.book = msgspec.structs.replace(self.book, certificates=certificates)
-        return self.revocations(now), tuple(matching)
-
-    def revocations(self, now: Instant) -> Record:
-        """Sign and return a new list of the revoked certificates.
-
-        Those that have expired are listed too while there is room, the latest first. A copy of this
-        folder may have renewed one, and a version of the sky outlives its certificate.
-
-        Raises:
-            InputError: "revocations-full" if more than `REVOKED_MAX` of them have not expired.
-        """
-        revoked = [issued for issued in self.book.certificates if issued.revoked]
-        if (count := sum(now < issued.not_after for issued in revoked)) > REVOKED_MAX:
-            message = f"{count} certificates are revoked; the limit is {REVOKED_MAX}"
-            raise InputError("revocations-full", message)
-        revoked.sort(key=lambda issued: issued.not_after)
-        serials = tuple(sorted(issued.serial for issued in revoked[-REVOKED_MAX:]))
-        return self.sign_statements((Revocations(serials),), now, REVOCATIONS_TTL_NS)[0]
+        if len(nodes := sorted({each.node for each in matching if each.node})) > 1:
+            message = f"{len(nodes)} nodes have the serial number {which}, so nothing was revoked"
+            raise InputError("ambiguous-node", f"{message}; give an id: {', '.join(nodes)}")
+        return matching
 
     def revoke_token(self, token: str, until: Instant | None) -> Record:
         """Sign the revocation of the access token with this id and expiry. Nothing is written."""

@@ -16,12 +16,10 @@ import protocols
 from meshd.core import (
     CloseLink,
     Effect,
-    ElementsReceived,
     Event,
     LinkLost,
     LinkReady,
     MessageReceived,
-    NodeForgotten,
     Note,
     Persist,
     PresenceCarried,
@@ -37,6 +35,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.roster import Roster, StatementEntry, decode_entry
+from meshd.core.trust.revoked_certificates import KnownRevocations
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.anti_entropy import AntiEntropy
 from meshd.network.gossip.digest_schedule import DigestSchedule
@@ -46,6 +45,11 @@ from meshd.network.gossip.pending_statements import REFUSED_NS, PendingStatement
 from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
 from meshd.network.gossip.sky_manifests import SkyManifests, merged
+from meshd.network.gossip.statement_signals import (
+    accepted_signal,
+    is_outage_schedule,
+    withdrawal_signals,
+)
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
 from meshd.routing.clocks import ClockOffsets
@@ -54,7 +58,7 @@ from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
-from protocols.certificate import Revocations, TokenRevocation
+from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.errors import ProtocolError
 from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
@@ -67,13 +71,11 @@ from protocols.record import (
     Bookings,
     CarriedStatement,
     LinkState,
-    Orbit,
     PassReport,
     Presence,
     Record,
     Signer,
     Statement,
-    SuspicionReport,
     UnknownBody,
     Verifier,
     kind_of,
@@ -120,6 +122,7 @@ _NEED_CARRY = (
     PassReport,
     SkyManifest,
     TokenRevocation,
+    CertificateRevocation,
     *_LATE_OWN,
 )
 """The kinds of statement that release 0.1.0 does not know."""
@@ -213,6 +216,11 @@ class Gossip:
         """
         return self._table.sequence(tag)
 
+    def revocations(self, operator: NodeId) -> KnownRevocations:
+        """Return an operator's revoked certificates, and the number of its latest list."""
+        sequence = self.sequence(tag_of(operator, KINDS[Revocations]))
+        return KnownRevocations(frozenset(self._trust.revoked_by(operator)), sequence)
+
     def tables(self) -> GossipTables:
         return GossipTables(self._table, self._peers, self._pending, self._wants, self._sequence)
 
@@ -265,6 +273,10 @@ class Gossip:
         self._is_restoring = True
         effects = [*self._reserve(), *self._receive(self._me, Records(records), now)]
         self._is_restoring = False
+        for operator, dropped in self._saved.dropped_entries(entries).items():
+            if self._trust.policy.trusts(operator):
+                effects.append(StatementAccepted(operator, dropped, now))
+                effects += self._drop_manifests(operator, dropped, now)
         return effects
 
     def _on_message(self, node: NodeId, message: LinkMessage, now: Instant) -> list[Effect]:
@@ -333,7 +345,7 @@ class Gossip:
             elif isinstance(body := entry.statement.body, OutageSchedule):
                 self._schedules.pop(body.node, None)
             if self._scope.is_local and entry.statement.author != self._me:
-                self._rows[:0] = _withdrawn(entry.statement, now)
+                self._rows[:0] = withdrawal_signals(entry.statement, now)
         self._rows += self._saved.expire(expired, now)
 
     # --- our own statements -----------------------------------------------------------------------
@@ -373,7 +385,7 @@ class Gossip:
         entry = decode_entry(sign(statement, self._signer))
         self._store(replace(entry, hops=self._scope.hop_limit(body)), now)
         self._rows += self._saved.keep(entry, neighbour=False)
-        return [*self._reserve(), _accepted(statement)]
+        return [*self._reserve(), accepted_signal(statement)]
 
     def _publish_manifest(self, manifest: SkyManifest, now: Instant) -> list[Effect]:
         """Sign and store this node's manifest of the sky, unless other nodes would refuse it."""
@@ -479,7 +491,7 @@ class Gossip:
             if peer is not None:
                 effects.append(CloseLink(peer.link, error.code))
         # An announced outage excuses its node from the suspicions that arrive together with it.
-        effects.sort(key=_is_outage_schedule, reverse=True)
+        effects.sort(key=is_outage_schedule, reverse=True)
         return effects
 
     def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
@@ -605,7 +617,7 @@ class Gossip:
         self._sequence = max(self._sequence, statement.sequence)
         if statement.issued_at > now + FUTURE_MAX_NS:  # It was signed under a wrong clock.
             statement = replace(statement, issued_at=max(0, self._started_at - 1))
-        restored = _accepted(statement)
+        restored = accepted_signal(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
     def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
@@ -617,7 +629,7 @@ class Gossip:
             return []
         author = entry.statement.author
         body = entry.statement.body
-        effects: list[Effect] = [_accepted(entry.statement)]
+        effects: list[Effect] = [accepted_signal(entry.statement)]
         if isinstance(body, Presence):
             for via, waiting, hops in self._pending.of(author):
                 effects += self._accept(via, waiting, now, hops)
@@ -625,12 +637,20 @@ class Gossip:
             self._manifests.tags[entry.tag] = None
         elif isinstance(body, TokenRevocation):
             self._rows += self._saved.evict_tombstones(self._trust.revoked_tokens, now)
-        elif isinstance(body, Revocations) and self._manifests.tags:
-            for revoked in self._manifests.drop_revoked():
-                self._rows += self._saved.forget(revoked)
-            effects.append(SkyStatementAccepted(author, body, entry.statement.issued_at))
+        elif isinstance(body, Revocations | CertificateRevocation):
+            effects += self._drop_manifests(author, body, entry.statement.issued_at)
         self._rows += self._saved.keep(entry, neighbour=author in self._peers)
         return effects
+
+    def _drop_manifests(
+        self, operator: NodeId, body: Revocations | CertificateRevocation, issued_at: Instant
+    ) -> list[Effect]:
+        """Discard the manifests of the sky whose certificates an operator has just revoked."""
+        if not self._manifests.tags:
+            return []
+        for revoked in self._manifests.drop_revoked(operator, body):
+            self._rows += self._saved.forget(revoked)
+        return [SkyStatementAccepted(operator, body, issued_at)]
 
     def _revoke(self, node: NodeId) -> list[Effect]:
         """Discard all received statements of a node that is no longer trusted."""
@@ -766,35 +786,3 @@ class Gossip:
 
 def _half_life_at(entry: StatementEntry) -> Instant:
     return entry.statement.issued_at + entry.statement.ttl_ns // 2
-
-
-def _withdrawn(statement: Statement, now: Instant) -> list[Effect]:
-    """Return the signals that undo an expired statement in the node's other state machines."""
-    match statement.body:
-        case Presence():
-            return [NodeForgotten(statement.author)]
-        case LinkState():
-            return [StatementAccepted(statement.author, LinkState((), ()), now)]
-        case SuspicionReport():
-            return [StatementAccepted(statement.author, SuspicionReport(()), now)]
-        case _:
-            return []
-
-
-def _is_outage_schedule(effect: Effect) -> bool:
-    return isinstance(effect, StatementAccepted) and isinstance(effect.body, OutageSchedule)
-
-
-def _accepted(statement: Statement) -> Effect:
-    """Return the effect that reports an accepted statement to the rest of the node.
-
-    Orbital elements become `ElementsReceived` for the driver, which computes the contact plans.
-    Manifests and holdings become `SkyStatementAccepted`, and everything else
-    `StatementAccepted`.
-    """
-    body = statement.body
-    if isinstance(body, Orbit):
-        return ElementsReceived(body, statement.author, statement.issued_at)
-    if isinstance(body, SkyManifest | SkyHoldings):
-        return SkyStatementAccepted(statement.author, body, statement.issued_at)
-    return StatementAccepted(statement.author, body, statement.issued_at)

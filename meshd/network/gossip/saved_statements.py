@@ -1,6 +1,7 @@
 """Persistence of the gossiped statements that must survive a restart.
 
-- Revocations are stored so that a revoked certificate or token stays revoked.
+- Revocations are stored so that a revoked certificate or token stays revoked. Each entry of a
+  revocation list also has a row of its own, because the next list may lack it.
 - Orbital elements, manifests of the sky and outage schedules are stored.
 - Presences of neighbours are stored so that their addresses can be dialled after a restart.
 - This node's own link state and suspicions are stored, because it may be the only node close enough
@@ -18,10 +19,11 @@ import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, list_of
 from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
-from protocols.certificate import Revocations, TokenRevocation
+from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport, kind_of
 from protocols.sky import SkyManifest
@@ -30,6 +32,9 @@ from protocols.types import Instant, NodeId
 
 SAVED_ROW = "kept/"
 """Key prefix of the stored rows that hold gossiped statements, one per tag."""
+
+REVOKED_ROW = "revoked/"
+"""Key prefix of the rows `revoked/OPERATOR/SERIAL/HOLDER`, one per entry of any revocation list."""
 
 NEIGHBOURS_MAX = 256
 """Maximum number of recent neighbours whose presence statements are kept on disk."""
@@ -45,6 +50,18 @@ def restore_records(rows: tuple[tuple[str, bytes], ...]) -> tuple[Record, ...]:
     return tuple(_rows.decode(value) for key, value in rows if key.startswith(SAVED_ROW))
 
 
+def listed_rows(operator: NodeId, body: Revocations) -> list[tuple[str, bytes]]:
+    """Return the rows that keep the entries of a revocation list after it has been replaced."""
+    prefix = REVOKED_ROW + operator
+    return [(f"{prefix}/{serial}/{holder}", b"1") for serial, holder in entries_of(body)]
+
+
+def parse_revoked_key(rest: str) -> tuple[NodeId, RevokedSerial]:
+    """Return the operator and the entry that follow `REVOKED_ROW` in a key, or raise ValueError."""
+    operator, serial, holder = rest.rsplit("/", 2)
+    return NodeId(operator), RevokedSerial(int(serial), int(holder))
+
+
 class SavedStatements:
     """Decides which gossiped statements to write to disk and when to delete them."""
 
@@ -56,6 +73,8 @@ class SavedStatements:
         """The saved statements that were dated in the future at the start, by tag."""
         self._doubtful: dict[int, StatementEntry] = {}
         """The saved statements that have expired only if a jump of the clock was right, by tag."""
+        self._listed: set[str] = set()
+        """The keys of the stored rows that begin with `REVOKED_ROW`."""
 
     def restore(
         self, rows: tuple[tuple[str, bytes], ...], now: Instant
@@ -66,6 +85,7 @@ class SavedStatements:
             The statements to use, which the caller must verify again, and the effects that delete
                 expired rows. Presences come first, because the other statements depend on them.
         """
+        self._listed = {key for key, _ in rows if key.startswith(REVOKED_ROW)}
         entries = []
         for entry in map(decode_entry, restore_records(rows)):
             body = entry.statement.body
@@ -78,6 +98,18 @@ class SavedStatements:
             else:
                 entries.append(entry)
         return sorted(entries, key=_needs_presence), self.expire((), now)
+
+    def dropped_entries(self, restored: Iterable[StatementEntry]) -> dict[NodeId, Revocations]:
+        """Return what earlier revocation lists had and the restored ones lack, by operator."""
+        keys = set(self._listed)
+        for statement in (entry.statement for entry in restored):
+            if isinstance(statement.body, Revocations):
+                keys.difference_update(dict(listed_rows(statement.author, statement.body)))
+        dropped: dict[NodeId, list[RevokedSerial]] = {}
+        for key in sorted(keys):
+            operator, entry = parse_revoked_key(key.removeprefix(REVOKED_ROW))
+            dropped.setdefault(operator, []).append(entry)
+        return {operator: list_of(entries) for operator, entries in dropped.items()}
 
     def _must_wait(self, entry: StatementEntry) -> bool:
         """Return whether a statement that is dated in the future is held back.
@@ -129,7 +161,11 @@ class SavedStatements:
         self._early.pop(entry.tag, None)
         self._doubtful.pop(entry.tag, None)
         match entry.statement.body:
-            case Revocations() | TokenRevocation() | Orbit() | OutageSchedule() | SkyManifest():
+            case Revocations() as body:
+                return [_row(entry), *self._keep_entries(entry.statement.author, body)]
+            case CertificateRevocation() | TokenRevocation():
+                return [_row(entry)]
+            case Orbit() | OutageSchedule() | SkyManifest():
                 return [_row(entry)]
             case SuspicionReport() | LinkState() if entry.statement.author == self._me:
                 return [_row(entry)]
@@ -140,10 +176,15 @@ class SavedStatements:
             case _:
                 return []
 
+    def _keep_entries(self, operator: NodeId, body: Revocations) -> list[Effect]:
+        new = {key: value for key, value in listed_rows(operator, body) if key not in self._listed}
+        self._listed.update(new)
+        return [Persist(key, value) for key, value in new.items()]
+
     def forget(self, entry: StatementEntry) -> list[Effect]:
         """Return the effect that deletes a statement that has expired or whose author was revoked.
 
-        Revocation lists stay on disk, and so do presences, whose addresses remain useful.
+        Revocations stay on disk, and so do presences, whose addresses remain useful.
         """
         return [Persist(f"{SAVED_ROW}{entry.tag}", None)] if self._is_deleted(entry) else []
 

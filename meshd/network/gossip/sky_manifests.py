@@ -11,13 +11,19 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry
+from meshd.core.trust.revoked_certificates import entries_of, is_covered
 from meshd.network.gossip.table import StatementTable
-from protocols.certificate import Revocations, decode_certificate
+from protocols.certificate import (
+    Certificate,
+    CertificateRevocation,
+    Revocations,
+    decode_certificate,
+)
 from protocols.errors import ProtocolError
-from protocols.record import KINDS, Statement
+from protocols.record import KINDS, Body, Statement, kind_of
 from protocols.sky import SKY_TTL_NS, SkyManifest
 from protocols.tag import tag_of
-from protocols.types import Instant
+from protocols.types import Instant, NodeId
 
 FIRST_MANIFEST_ROW = "first-manifest"
 """Key of the stored row that holds `SkyManifests.first_at`."""
@@ -48,7 +54,7 @@ class SkyManifests:
     def refusal(self, statement: Statement) -> str:
         """Return the error code for rejecting a manifest that `Trust` accepts, else "".
 
-        `Trust` learns of a revocation list only after the whole batch in which it arrived.
+        `Trust` learns of a revocation only after the whole batch in which it arrived.
         """
         if not isinstance(statement.body, SkyManifest):
             return ""
@@ -56,26 +62,48 @@ class SkyManifests:
             return "bad-time"
         return "certificate-revoked" if self._is_revoked(statement) else ""
 
-    def drop_revoked(self) -> list[StatementEntry]:
-        """Remove and return the manifests whose certificates are revoked."""
-        entries = self._table.received(self.tags)
-        revoked = [entry for entry in entries if self._is_revoked(entry.statement)]
+    def drop_revoked(
+        self, operator: NodeId, body: Revocations | CertificateRevocation
+    ) -> list[StatementEntry]:
+        """Remove and return the manifests whose certificates an operator's statement revokes."""
+        revoked = [
+            entry
+            for entry in self._table.received(self.tags)
+            if (certificate := _certificate_in(entry.statement))
+            and certificate.operator == operator
+            and _revokes(body, certificate)
+        ]
         for entry in revoked:
             self._table.drop(entry)
             del self.tags[entry.tag]
         return revoked
 
     def _is_revoked(self, statement: Statement) -> bool:
-        body = statement.body
-        if not isinstance(body, SkyManifest) or body.certificate is None:
+        certificate = _certificate_in(statement)
+        if certificate is None:
             return False
-        try:
-            certificate = decode_certificate(body.certificate)
-        except ProtocolError:  # nobody checks the certificate of an operator, or in an open mesh
-            return False
-        entry = self._table.get(tag_of(certificate.operator, KINDS[Revocations]))
-        listed = entry.statement.body if entry else None
-        return isinstance(listed, Revocations) and certificate.serial in listed.serials
+        bodies = (
+            CertificateRevocation(node, certificate.serial) for node in (certificate.node, None)
+        )
+        kinds = (KINDS[Revocations], *map(kind_of, bodies))
+        entries = (self._table.get(tag_of(certificate.operator, kind)) for kind in kinds)
+        return any(_revokes(entry.statement.body, certificate) for entry in entries if entry)
+
+
+def _certificate_in(statement: Statement) -> Certificate | None:
+    body = statement.body
+    if not isinstance(body, SkyManifest) or body.certificate is None:
+        return None
+    try:
+        return decode_certificate(body.certificate)
+    except ProtocolError:  # nobody checks the certificate of an operator, or in an open mesh
+        return None
+
+
+def _revokes(body: Body, certificate: Certificate) -> bool:
+    if not isinstance(body, Revocations | CertificateRevocation):
+        return False
+    return is_covered(entries_of(body), certificate.node, certificate.serial)
 
 
 def merged(earlier: Statement, own: Statement) -> SkyManifest | None:

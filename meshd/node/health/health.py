@@ -37,7 +37,7 @@ from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.routing.router import Router
 from meshd.scheduler.standing.member import StandingMember
 from protocols.bounds import NANOSECONDS_MAX
-from protocols.certificate import Revocations
+from protocols.certificate import CertificateRevocation, Revocations
 from protocols.codecs import HEALTH
 from protocols.errors import ProtocolError
 from protocols.health import PROBLEMS_MAX, HealthReport, ReportedProblem
@@ -362,7 +362,8 @@ class Health(DeadlineReporter):
         author = event.author
         if isinstance(event.body, Presence):
             return self._observe_certificate(author, now)
-        if isinstance(event.body, Revocations):  # An expired node causes no second `TrustRevoked`.
+        if isinstance(event.body, Revocations | CertificateRevocation):
+            # An expired node causes no second `TrustRevoked`.
             return self._others.forget_revoked()
         if not isinstance(event.body, HealthReport):
             return False

@@ -89,7 +89,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.sunlight import supply_of
 from meshd.scheduler.zones.directory import ZoneDirectory
 from protocols import abilities
-from protocols.certificate import Revocations
+from protocols.certificate import CertificateRevocation, Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import (
@@ -510,7 +510,7 @@ class Scheduler:
         match event:
             case Draining() | DrainChanged() | OutagesChanged() | ReplicaLoadChanged():
                 return self._on_capacity_changed(event, now)
-            case StatementAccepted(body=Revocations()):
+            case StatementAccepted(body=Revocations() | CertificateRevocation()):
                 return [
                     *runner.drop_revoked(self._trust.is_revoked, now),
                     *coordinator.on_revocation(now),

@@ -87,6 +87,11 @@ class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
     The scenario needs `node.operators`.
     """
 
+    stale_after: str = ""
+    """Time after which an older copy of the operator's folder replaces the revocation list with one
+    that lacks these nodes. By default that never happens.
+    """
+
 
 class Drain(TemporaryNodeAction, frozen=True, kw_only=True, tag="drain"):
     """An action that makes nodes hand back their work and accept none, as `meshd drain` does."""

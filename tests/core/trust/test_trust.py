@@ -39,7 +39,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.forwarding.dialing import UNTRUSTED_RETRY_NS
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.gossip.gossip import Gossip
-from meshd.network.gossip.saved_statements import SAVED_ROW
+from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
 from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
 from meshd.routing.local_health import LocalHealth
@@ -324,7 +324,7 @@ def test_revocations_survive_a_restart() -> None:
     machine, _ = gossip(trusting(ME, ACME))
     effects = give(machine, ACME.revoke(7, at=T0))
     rows = tuple((e.key, e.value) for e in effects if isinstance(e, Persist) and e.value)
-    assert [key.startswith(SAVED_ROW) for key, _ in rows] == [True]
+    assert [key[: key.index("/") + 1] for key, _ in rows] == [SAVED_ROW, REVOKED_ROW]
     _, restored = gossip(trusting(ME, ACME), rows)
     assert StatementAccepted(ACME.id, Revocations((7,)), T0) in restored
 

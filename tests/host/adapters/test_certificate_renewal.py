@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.core.trust import revoked_certificates
 from meshd.host.adapters import certificate_authority
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.trust_files import (
@@ -13,7 +14,7 @@ from meshd.host.adapters.trust_files import (
     read_certificate,
     renew_certificate_file,
 )
-from protocols.certificate import Certificate, Revocations, decode_certificate
+from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import MeshError
 from protocols.record import read
 from protocols.types import HOUR, NodeId
@@ -23,7 +24,9 @@ NODE = NodeId("node")
 
 
 @pytest.fixture
-def acme(tmp_path: Path) -> CertificateAuthority:
+def acme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CertificateAuthority:
+    samples = iter((1, 1, 2, 3))  # A serial number that is taken is sampled again.
+    monkeypatch.setattr(certificate_authority.secrets, "choice", lambda _: next(samples))
     authority = CertificateAuthority.init(tmp_path / "acme", "acme", ())
     sealed, _ = authority.certify(NODE, "ONE-1", ("elements",), 0, HOUR)
     (tmp_path / "node.cert").write_text(certificate_text(sealed))
@@ -39,7 +42,7 @@ def test_a_renewal_keeps_the_serial_and_ends_with_its_revocation(
     acme.renew({1: HOUR}, HOUR)
     again = CertificateAuthority.open(acme.folder)
     assert [issued.not_after for issued in again.book.certificates] == [10 * HOUR]
-    assert read(again.revoke("1", 5 * HOUR)[0]).body == Revocations((1,))
+    assert read(again.revoke("1", 5 * HOUR).listed).body.serials == (1,)
     with pytest.raises(MeshError, match="is revoked"):
         again.renew({1: 20 * HOUR}, HOUR)
 
@@ -48,12 +51,13 @@ def test_expired_serials_stay_revoked_until_their_room_is_needed(
     acme: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(certificate_authority, "REVOKED_MAX", 2)
-    assert read(acme.revoke("1", 2 * HOUR)[0]).body == Revocations((1,))
+    monkeypatch.setattr(revoked_certificates, "REVOKED_MAX", 2)
+    assert read(acme.revoke("1", 2 * HOUR).listed).body.serials == (1,)
     for _ in range(2):
         acme.certify(NODE, "", (), 0, 9 * HOUR)
-    assert read(acme.revoke(NODE, 2 * HOUR)[0]).body == Revocations((2, 3))
+    assert read(acme.revoke(NODE, 2 * HOUR).listed).body.serials == (2, 3)
     with pytest.raises(MeshError, match="3 certificates are revoked"):
-        acme.revocations(0)
+        acme.revoke(NODE, 0)
 
 
 def test_only_the_file_of_the_renewed_certificate_is_replaced(

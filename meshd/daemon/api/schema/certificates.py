@@ -50,6 +50,17 @@ class NodeCertificate(msgspec.Struct):
     """The renewal that this daemon holds for the node; null if it holds none."""
 
 
+class OperatorRevocations(msgspec.Struct):
+    """The revocations of one operator, with which its next revocation list is merged."""
+
+    sequence: int
+    """Sequence number of the latest revocation list; 0 if the daemon has none."""
+    serials: list[int]
+    """Serial number of each revoked certificate."""
+    holders: list[int]
+    """For each serial number, a hash of its node's id; 0 if it is revoked for every node."""
+
+
 class CertificateList(msgspec.Struct):
     """The certificates that a daemon knows, and the renewals that it holds."""
 
@@ -61,3 +72,5 @@ class CertificateList(msgspec.Struct):
     """Serial numbers of revoked certificates, by operator id."""
     certificates: list[NodeCertificate]
     """One entry for each node, sorted by name."""
+    revocations: dict[str, OperatorRevocations] = {}
+    """The revocations in full, by operator id."""

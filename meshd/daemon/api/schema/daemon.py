@@ -111,6 +111,8 @@ class CertificateInfo(msgspec.Struct):
     """Start of the certificate's validity period."""
     not_after: str
     """End of the certificate's validity period."""
+    revoked: bool = False
+    """Whether the daemon knows that the certificate is revoked."""
 
 
 class TrustStatus(msgspec.Struct):
