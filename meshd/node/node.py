@@ -120,6 +120,12 @@ _PARTS = tuple(Part)
 _ROOM_PARTS = mask_of(Part.BLOBS, Part.STANDING_MEMBER)
 """The machines whose state `Health.check_room` reads."""
 
+_Step: TypeAlias = Effect | tuple[int | None, Event]
+"""An effect to dispatch, or an event with its receiver: a machine, or None for the retry queues."""
+
+_STEPS_MAX = 100_000_000
+"""Number of steps for one event that only a cycle of signals reaches, which is our own fault."""
+
 _NEVER = 1 << 127
 """A time after every deadline, which stands for none so that `min` can compare them all."""
 
@@ -530,12 +536,15 @@ class Node:
         for part, cached in enumerate(self._deadlines):
             at = self._machines[part].next_deadline() if self._touched >> part & 1 else cached
             if at is not None and at <= now:
-                self._touched |= 1 << part
-                effects += self._dispatch_signals(self._machines[part].handle(timer, now), now)
+                effects += self._run([(part, timer)], now)
         return effects
 
     def _deliver(self, event: Event, now: Instant) -> list[Effect]:
         """Pass an event to its subscribers, deliver their signals, and return the other effects."""
+        return self._run(self._deliveries_of(event), now)
+
+    def _deliveries_of(self, event: Event) -> list[_Step]:
+        """Return the steps that pass an event to its subscribers, with the first step last."""
         topic: Topic = type(event)
         skipped = 0
         if type(event) is MessageReceived:
@@ -548,20 +557,11 @@ class Node:
             skipped = self._in_use & ~self._followers_of(event)
         elif topic in OWNERS_ONLY:
             skipped = OWNERS_ONLY[topic] & ~self._holders_of(event.cid)  # type: ignore[union-attr]
-        joined: list[Effect] = []
-        for part in self._subscribers[topic]:
-            if skipped >> part & 1:
-                continue
-            self._touched |= 1 << part
-            effects = self._machines[part].handle(event, now)
-            if effects:
-                joined += self._dispatch_signals(effects, now)
-        if topic in RETURN_TOPICS:
-            for part, queue in self._retry_queues:
-                if queue.awaited:
-                    self._reread_deadlines(1 << part)
-                    queue.on_event(event, now)
-        return joined
+        steps: list[_Step] = [(None, event)] if topic in RETURN_TOPICS else []
+        for part in reversed(self._subscribers[topic]):
+            if not skipped >> part & 1:
+                steps += [(part, event)]
+        return steps
 
     def _followers_of(self, report: ReportJob) -> int:
         """Return the mask of the machines that need a report on a job."""
@@ -581,32 +581,49 @@ class Node:
                 parts |= HOLDERS[kind]
         return parts
 
-    def _dispatch_signals(self, effects: list[Effect], now: Instant) -> list[Effect]:
-        """Deliver the signals among `effects`, depth first, and return what is left for the driver.
+    def _run(self, stack: list[_Step], now: Instant) -> list[Effect]:
+        """Take steps from the end of a stack until it is empty, and return the driver's effects.
 
-        Each signal is replaced in the list by the effects that its subscribers produce. Signals
-        that applications also need are kept in the list.
+        Signals are delivered depth first: each is replaced by the effects that its subscribers
+        produce, and kept too if applications also need it. The stack is explicit because a chain of
+        signals can be as long as an input, such as a job's list of blobs.
         """
-        joined: list[Effect] = []
-        for effect in effects:
-            kind = type(effect)
-            if kind not in self._subscribers:
+        effects: list[Effect] = []
+        for _ in range(_STEPS_MAX):
+            if not stack:
+                return effects
+            step: Any = stack[-1]
+            del stack[-1]
+            kind = type(step)
+            if kind is tuple:
+                part, event = step
+                if part is None:
+                    self._notify_retry_queues(event, now)
+                else:
+                    self._touched |= 1 << part
+                    stack += self._machines[part].handle(event, now)[::-1]
+            elif kind not in self._subscribers:
+                effects.append(step)
                 if kind is Persist:
                     self._commits = True
-                elif type(effect) is Note:
-                    self.refusals.on_note(effect, now)
-                    if effect.code in NOTED:
-                        joined += self._deliver(ProblemNoted(effect), now)
-                joined.append(effect)
-                continue
-            # Once the forwarder has a packet, any later event may send it. A payload that follows
-            # a write therefore goes to the driver, which posts it back after the commit.
-            waits = kind is PayloadOffered and self._commits
-            if waits or (type(effect) is PayloadArrived and effect.port not in RESERVED_PORTS):
-                joined.append(effect)
-                continue
-            if kind in _ALSO_FOR_THE_DRIVER:
-                joined.append(effect)
-            signal: Event = effect  # type: ignore[assignment]
-            joined += self._deliver(signal, now)
-        return joined
+                elif kind is Note:
+                    self.refusals.on_note(step, now)
+                    stack += self._deliveries_of(ProblemNoted(step)) if step.code in NOTED else ()
+            elif kind is PayloadOffered and self._commits:
+                # Once the forwarder has a packet, any later event may send it. A payload that
+                # follows a write therefore goes to the driver, which posts it after the commit.
+                effects.append(step)
+            elif kind is PayloadArrived and step.port not in RESERVED_PORTS:
+                effects.append(step)
+            else:
+                if kind in _ALSO_FOR_THE_DRIVER:
+                    effects.append(step)
+                stack += self._deliveries_of(step)
+        raise AssertionError(f"the node's machines signal each other for ever: {step}")
+
+    def _notify_retry_queues(self, event: Event, now: Instant) -> None:
+        """Show an event to the retry queues that wait for a node to return."""
+        for part, queue in self._retry_queues:
+            if queue.awaited:
+                self._reread_deadlines(1 << part)
+                queue.on_event(event, now)

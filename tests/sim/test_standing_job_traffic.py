@@ -7,7 +7,6 @@ import pytest
 from meshd.core import Event, PayloadArrived
 from meshd.node.node import Node
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
-from protocols.types import Instant
 from sim.scenario.actions import Submit
 from sim.world import submit_job
 from tests.sim.sample_worlds import WORKER
@@ -17,13 +16,13 @@ from tests.sim.standing_worlds import SATELLITE, files, publish, running, until
 def watch(monkeypatch: pytest.MonkeyPatch) -> list[Event]:
     """Return a list that collects the events and signals that all nodes deliver from now on."""
     events: list[Event] = []
-    handle = Node._deliver
+    deliveries_of = Node._deliveries_of
 
-    def record(self: Node, event: Event, now: Instant) -> object:
+    def record(self: Node, event: Event) -> object:
         events.append(event)
-        return handle(self, event, now)
+        return deliveries_of(self, event)
 
-    monkeypatch.setattr(Node, "_deliver", record)
+    monkeypatch.setattr(Node, "_deliveries_of", record)
     return events
 
 
