@@ -267,8 +267,13 @@ class TagDirectory:
         """The current roster, whose members are resolved without having been added."""
         self._nodes = {tag_of(me): me}
 
-    def add(self, node: NodeId) -> None:
-        self._nodes.setdefault(tag_of(node), node)
+    def add(self, node: NodeId) -> bool:
+        """Record the tag of a node, and return whether it could not be resolved before."""
+        tag = tag_of(node)
+        if tag in self._nodes:
+            return False
+        self._nodes[tag] = node
+        return node not in self.roster.members
 
     def remove(self, node: NodeId) -> None:
         self._nodes.pop(tag_of(node), None)

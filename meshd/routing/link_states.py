@@ -53,6 +53,14 @@ class LinkStates:
         """Return the link state of every node that has one, including this node."""
         return {**self.reported, self._me: self.own}
 
+    def mentions(self, node: NodeId) -> bool:
+        """Return whether any node reports a standing or a failed link to `node`."""
+        tag = tag_of(node)
+        return any(
+            tag in state.down or any(link.peer == tag for link in state.standing)
+            for state in self.reported.values()
+        )
+
     def publish(self) -> Publish:
         """Return the effect that gossips this node's link state."""
         return Publish(self.own, LINK_STATE_TTL_NS)

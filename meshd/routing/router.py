@@ -334,10 +334,12 @@ class Router(ABC):
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
-        self.directory.tags.add(event.node)
-        if not self._link_states.on_link(event, now):
-            return []
-        return [self._link_states.publish(), *self._links_changed(event.node)]
+        is_new = self.directory.tags.add(event.node)
+        if self._link_states.on_link(event, now):
+            return [self._link_states.publish(), *self._links_changed(event.node)]
+        # Even a failed dial can reveal the far end of a link that another node has reported.
+        is_revealed = is_new and self._link_states.mentions(event.node)
+        return self._links_changed(event.node) if is_revealed else []
 
     def _forget_ended(self, now: Instant) -> list[Effect]:
         """Stop reporting links as down once their contacts have ended."""

@@ -6,13 +6,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.core import PlanLoaded, RosterLoaded, StatementAccepted
+from meshd.core import (
+    LinkLost,
+    LinkReady,
+    PlanLoaded,
+    RosterLoaded,
+    RoutesChanged,
+    StatementAccepted,
+)
 from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.node_index import NodeIndex, index_nodes, index_roster
 from meshd.routing.plan_router import PlanRouter
-from protocols.record import Presence
-from protocols.types import SECOND, NodeId
+from protocols.record import LinkState, Presence, StandingLink
+from protocols.tag import tag_of
+from protocols.types import SECOND, LinkId, NodeId
 
 PLAN = plan_from_contacts(("satellite",) * 6, [(0, 1, 0, SECOND)], 1_000)
 """A contact plan with six sites for the nodes to claim."""
@@ -108,3 +116,21 @@ def test_the_index_after_every_statement_equals_one_built_anew(
     router.handle(RosterLoaded(roster(members(listed))), 0)
     check_index()
     receive(after)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [LinkLost(None, NodeId("C"), True, "dial-timeout"), LinkReady(LinkId(1), NodeId("C"), True, 0)],
+)
+def test_a_reported_link_is_routed_once_an_own_link_reveals_its_far_end(
+    event: LinkLost | LinkReady,
+) -> None:
+    router = PlanRouter(NodeId("A"))
+    state = LinkState((StandingLink(tag_of(event.node), 5),), ())
+    router.handle(StatementAccepted(NodeId("B"), Presence("B", "", ()), 0), 0)
+    router.handle(StatementAccepted(NodeId("B"), state, 0), 0)
+    assert event.node not in router.node_index.vertex
+    effects = router.handle(event, 0)
+    vertex = router.node_index.vertex
+    assert router.overlay.standing == {vertex[NodeId("B")]: ((vertex[event.node], 5),)}
+    assert (effects, router.handle(event, 0)) == ([RoutesChanged()], [])
