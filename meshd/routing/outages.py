@@ -120,8 +120,9 @@ class Outages:
             if not self._store(event.body, now):
                 return []
         elif isinstance(event, ClockMeasured):
+            had_steps = self._has_steps(now)  # The new offset may move them all into the past.
             self._neighbours.learn(event.node, event.ahead_ns)
-            if not any(self.pending(node, now - self._return_ns) for node in self.schedules):
+            if not (had_steps or self._has_steps(now)):
                 return []
             self._find_steps()
         elif not isinstance(event, TimerFired):
@@ -157,6 +158,11 @@ class Outages:
         self.schedules[schedule.node] = schedule
         self._find_steps()
         return True
+
+    def _has_steps(self, now: Instant) -> bool:
+        """Return whether any outage has a step that has not been signalled yet."""
+        since = min(self.changed_at, now) - self._return_ns
+        return any(self.pending(node, since) for node in self.schedules)
 
     def _find_steps(self) -> None:
         self._allow_for(*self._clocks.extremes_ns())

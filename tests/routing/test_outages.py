@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
-from meshd.core import StatementAccepted
+from meshd.core import ClockMeasured, OutagesChanged, StatementAccepted
 from meshd.core.roster import Member
 from meshd.core.trust.certificates import seal
 from meshd.core.trust.policy import Operator, TrustPolicy
@@ -103,3 +103,15 @@ def test_an_explanation_blames_the_outage_that_ends_a_path() -> None:
     plan = interrupted(plan, (Interruption(1, 10 * SECOND, 20 * SECOND, False),))
     answer = PlanPredictor(plan).route((0, 1), (0, plan.end), RouteQuery(explain=True)).answer
     assert "planned outage" in answer["explain"]["ends"]["why"]
+
+
+@pytest.mark.parametrize("offset_s", [-60, -600])
+def test_clock_offset_that_moves_an_outage_into_the_past_is_signalled(offset_s: int) -> None:
+    outages = Outages(NodeId("me"))
+    outage = PlannedOutage(HOUR + 55 * SECOND, HOUR + 65 * SECOND)
+    outages.handle(StatementAccepted(NODE, OutageSchedule(NODE, "", 0, (outage,)), HOUR), HOUR)
+    now = HOUR + 40 * SECOND
+    assert outages.handle(ClockMeasured(NODE, offset_s * SECOND), now) == [OutagesChanged()]
+    assert not outages.is_leaving(NODE)
+    assert outages.next_deadline() is None
+    assert outages.handle(ClockMeasured(NODE, offset_s * SECOND), now + SECOND) == []

@@ -40,6 +40,8 @@ FINDINGS = {
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
+    "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
+    "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -293,7 +293,9 @@ class Neighbours(DeadlineReporter):
         times = [*self._opening.values()]
         if outages.schedules:
             ready = (n for n in links if n.ready)
-            brief = (n for n in ready if outages.forbids_link(n.node, outages.changed_at))
+            # A link that the latest review has allowed needs no timer, even after a clock step.
+            judged_at = self._reviewed_at or outages.changed_at
+            brief = (n for n in ready if outages.forbids_link(n.node, judged_at))
             times += [n.opened_at + self._router.pace.stretch(EDGE_NS) for n in brief]
         if retries := list(self._backoff.items()):
             busy = {neighbour.node for neighbour in links} | self._opening.keys()

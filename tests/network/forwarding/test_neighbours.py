@@ -22,6 +22,7 @@ from meshd.core import (
     SendFrame,
     StandingLinkRequested,
     Started,
+    StatementAccepted,
     TimerFired,
 )
 from meshd.network.forwarding import neighbours as limits
@@ -31,6 +32,7 @@ from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.plan_router import PlanRouter
 from protocols.forward import Accepted
 from protocols.link import FEATURES, VERSION, Bye, Hello
+from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.types import MILLISECOND, SECOND, NodeId, PacketId
 from tests.core.trust.trust_policies import open_trust
 from tests.network.forwarding.neighbours_harness import (
@@ -395,3 +397,13 @@ def test_a_link_that_is_dialled_early_waits_for_its_contact() -> None:
     harness.ready(L1, BEGIN - SECOND)
     assert harness.neighbours.handle(TimerFired(), BEGIN - SECOND // 2) == []
     assert harness.neighbours.ready_link(A) == L1
+
+
+def test_a_clock_that_steps_back_out_of_an_outage_leaves_no_timer_in_the_past() -> None:
+    harness = NeighboursHarness(A)
+    schedule = OutageSchedule(B, "", 0, (PlannedOutage(FINISH, 2 * FINISH),))
+    harness.router.outages.handle(StatementAccepted(B, schedule, FINISH), FINISH)
+    harness.wake()
+    harness.ready(L1, BEGIN)
+    at, _ = harness.wake()
+    assert at == FINISH
