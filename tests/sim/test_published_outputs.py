@@ -146,7 +146,8 @@ def test_a_node_at_its_limit_of_files_leaves_the_shard_to_another(monkeypatch):
     alone = submit(world, "b")
     either = submit(world, "b", "c")
     world.run_for(MINUTE)
-    assert (world.job(alone).row.code, world.job(either).row.code) == ("files-full", "")
+    assert world.job(alone).row.status is JobStatus.RUNNING
+    assert world.job(either).row.status is JobStatus.COMPLETED
     assert holders(world) == {"b": [None], "c": [FIRST_COPY]}
 
 

@@ -24,12 +24,12 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.core.blob_ledger import footprint
 from meshd.core.files import FileExpected, Original, OriginalsChanged
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.names import name_fault
 from meshd.network.files.table import FileTable
+from meshd.network.files.usage import AnyFile, FileUsage, NewFile
 from meshd.routing.router import Router
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
@@ -118,6 +118,9 @@ class PublishedFiles:
         self._table = FileTable(FILE_ROW)
         self._foreign = FileTable(FOREIGN_ROW)
         """The foreign files, which are in `_table` too."""
+        self._usage = FileUsage()
+        self._own_usage = FileUsage()
+        """The usage of the files that are not foreign."""
         self._originals: dict[str, Original] = {}
         self._removals: OrderedDict[str, _Removal] = OrderedDict()
         """The removed and replaced files that have been reported to a follower, oldest first."""
@@ -147,7 +150,7 @@ class PublishedFiles:
     @property
     def disk_bytes(self) -> int:
         """The disk space that the files take, which `bytes_max` limits."""
-        return self._table.disk_bytes
+        return self._usage.disk_bytes
 
     @property
     def originals(self) -> Mapping[str, Original]:
@@ -200,7 +203,8 @@ class PublishedFiles:
             case FileRemoved(name=name):
                 return self._discard(name, steady)
             case FileExpected(name=name, size=size):
-                return [] if self.refusal(name, size) else self._make_room(name, size, steady)
+                new = NewFile(name, None, size)
+                return [] if self.refusal(name, size) else self._make_room(steady, new)
             case OriginalsChanged(by_name=changes):
                 return [self._record(name, original) for name, original in changes]
             case BlobDamaged(cid=cid):
@@ -213,7 +217,7 @@ class PublishedFiles:
                 assert isinstance(event, TimerFired)
                 self._review_at = None
                 effects = [*self._drop_unrepaired(steady), *self._remove_expired(steady)]
-                return effects + self._make_room("", None, steady)
+                return effects + self._make_room(steady)
 
     def next_deadline(self) -> Instant | None:
         if self._review_at is not None:
@@ -242,6 +246,7 @@ class PublishedFiles:
         for file in [file for file in self._foreign.after(-1) if self.get(file.name) != file]:
             effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
         for file in self.view():
+            self._charge(file)
             self._stamp = self._reported = file.published_at
             self.holds.declare(OwnerKind.FILE, file.name, [file.cid])
             if file.cid not in self._blobs.pins:
@@ -252,71 +257,92 @@ class PublishedFiles:
 
     # --- limits -----------------------------------------------------------------------------------
 
-    def refusal(self, name: str, size: int) -> str:
-        """Return the code with which a new file of this name and size would be refused, or ""."""
+    def refusal(self, name: str, size: int, cid: Cid | None = None) -> str:
+        """Return the code with which a new file would be refused, or "".
+
+        Args:
+            cid: The content, if it is known. Content that is published already needs no space.
+        """
         if name_fault(name):
             return "bad-file-name"
         if size > BLOB_BYTES_MAX:
             return "blob-too-large"
-        return "" if self._can_add({name: size}) else "files-full"
+        return "" if self.has_room([NewFile(name, cid, size)]) else "files-full"
 
-    def has_room(self, files: Iterable[OutputFile]) -> bool:
-        """Return whether these files can be added within the limits on number and disk space."""
-        return self._can_add({file.name: file.size for file in files})
+    def has_room(self, files: Iterable[AnyFile]) -> bool:
+        """Return whether these files can be added, once the retention has made room for them."""
+        return self.fits_alone(files) if self.retention.size_bytes else self.fits(files)
 
-    def fits_beside_own(self, files: Collection[OutputFile]) -> bool:
+    def fits(self, files: Iterable[AnyFile]) -> bool:
+        """Return whether these files fit beside all that they do not replace."""
+        return self._is_within(self._usage_with(files))
+
+    def fits_alone(self, files: Iterable[AnyFile]) -> bool:
+        """Return whether these files would fit if the node had no others."""
+        return self._fits_beside(None, files)
+
+    def fits_beside_own(self, files: Iterable[AnyFile]) -> bool:
         """Return whether foreign files fit in the room that this operator's files leave."""
-        count = self.count - len(self._foreign.files) + len(files)
-        own_bytes = self.disk_bytes - self._foreign.disk_bytes
-        return self._is_within(count, own_bytes + sum(footprint(file.size) for file in files))
+        return self._fits_beside(self._own_usage, files)
+
+    def _fits_beside(self, others: FileUsage | None, files: Iterable[AnyFile]) -> bool:
+        usage = FileUsage(others)
+        for file in files:
+            usage.add(file)
+        return self._is_within(usage)
 
     def _victims(self) -> Iterator[PublishedFile]:
         """Yield the files in the order in which they make room: foreign ones, then the others."""
         yield from self._foreign.after(-1)
         yield from (file for file in self._table.after(-1) if self.is_own(file.name))
 
-    def displaces_from(self, folder: str, files: Iterable[OutputFile]) -> bool:
+    def displaces_from(self, folder: str, files: Collection[OutputFile]) -> bool:
         """Return whether the retention would remove a file under `folder` to fit these files."""
         if not self.retention.size_bytes:
             return False
-        sizes = {file.name: file.size for file in files}
-        count, disk_bytes = self._totals_with(sizes)
-        for victim in (file for file in self._victims() if file.name not in sizes):
-            if self._is_within(count, disk_bytes):
+        names = {file.name for file in files}
+        usage = self._usage_with(files)
+        for victim in (file for file in self._victims() if file.name not in names):
+            if self._is_within(usage):
                 break
             if victim.name.startswith(f"{folder}/"):
                 return True
-            count -= 1
-            disk_bytes -= footprint(victim.size)
+            usage.remove(victim)
         return False
 
-    def displaces(self, name: str, size: int) -> bool:
+    def displaces(self, name: str, size: int, cid: Cid | None = None) -> bool:
         """Return whether the retention would remove other files to make room for this one."""
-        return bool(self.retention.size_bytes) and not self._fits({name: size})
+        return bool(self.retention.size_bytes) and not self.fits([NewFile(name, cid, size)])
 
-    def _can_add(self, sizes: Mapping[str, int]) -> bool:
-        if self.retention.size_bytes:
-            return self._is_within(len(sizes), sum(map(footprint, sizes.values())))
-        return self._fits(sizes)
+    def _usage_with(self, files: Iterable[AnyFile]) -> FileUsage:
+        """Return the usage once these files have been added, in place of any with their names."""
+        usage = FileUsage(self._usage)
+        for name, file in {file.name: file for file in files}.items():
+            usage.add(file)
+            if replaced := self.get(name):
+                usage.remove(replaced)
+        return usage
 
-    def _fits(self, sizes: Mapping[str, int]) -> bool:
-        """Return whether files of these names and sizes fit beside those that they leave."""
-        return self._is_within(*self._totals_with(sizes))
+    def _is_within(self, usage: FileUsage) -> bool:
+        return usage.count <= PUBLISHED_MAX and not 0 < self.bytes_max < usage.disk_bytes
 
-    def _totals_with(self, sizes: Mapping[str, int]) -> tuple[int, int]:
-        """Return the number of files and their disk space, once these have been added."""
-        replaced = [file.size for file in map(self.get, sizes) if file is not None]
-        growth = sum(map(footprint, sizes.values())) - sum(map(footprint, replaced))
-        return self.count + len(sizes) - len(replaced), self.disk_bytes + growth
+    def _charge(self, file: PublishedFile) -> None:
+        """Count a file that has just been put in the tables."""
+        self._usage.add(file)
+        if self.is_own(file.name):
+            self._own_usage.add(file)
 
-    def _is_within(self, count: int, disk_bytes: int) -> bool:
-        return count <= PUBLISHED_MAX and not 0 < self.bytes_max < disk_bytes
+    def _refund(self, file: PublishedFile) -> None:
+        """Stop counting a file that is about to leave the tables."""
+        self._usage.remove(file)
+        if self.is_own(file.name):
+            self._own_usage.remove(file)
 
-    def _make_room(self, name: str, size: int | None, steady: Instant) -> list[Effect]:
-        """Remove the oldest files until the rest fit, with a new one if `size` is given."""
-        sizes = {} if size is None else {name: size}
+    def _make_room(self, steady: Instant, new: AnyFile | None = None) -> list[Effect]:
+        """Remove the oldest files until the rest fit, together with a new one if it is given."""
+        name = new.name if new else ""
         effects: list[Effect] = []
-        while self.retention.size_bytes and not self._fits(sizes):
+        while self.retention.size_bytes and not self.fits([new] if new else []):
             # The file that is about to be replaced stays until its successor is stored.
             victim = next((file for file in self._victims() if file.name != name), None)
             if victim is None:
@@ -343,7 +369,7 @@ class PublishedFiles:
         name = event.name
         earlier = self.get(name)
         is_new = earlier is None or earlier.cid != event.cid or not self.is_own(name)
-        code = self.refusal(name, event.size) if is_new else ""
+        code = self.refusal(name, event.size, event.cid) if is_new else ""
         if not code and event.cid not in self._blobs.pins:
             code = "blob-missing"
         if code:
@@ -401,12 +427,14 @@ class PublishedFiles:
         self.holds.declare(OwnerKind.FILE, file.name, [file.cid])
         effects: list[Effect] = [self._table.put(file)]
         if earlier is not None:
+            self._refund(earlier)
             self._bury(earlier, steady)
         if file.name in self._removed_outputs:
             effects.append(self._forget_removal(file.name))
         effects += self.set_other_holder(file.name, other)
         effects += [self._foreign.put(file)] if is_foreign else self._unmark(file.name)
-        return effects + self._make_room(file.name, None, steady)
+        self._charge(file)
+        return effects + self._make_room(steady, file)
 
     def _discard(self, name: str, steady: Instant) -> list[Effect]:
         """Remove a file on purpose, and store a record of that if it is the output of a job."""
@@ -431,6 +459,7 @@ class PublishedFiles:
         file = self.get(name)
         if file is None:
             return []
+        self._refund(file)
         self._bury(file, steady)
         forgotten = [*self.set_other_holder(name, None), *self._unmark(name)]
         self.holds.release(OwnerKind.FILE, name)

@@ -10,7 +10,6 @@ from operator import attrgetter
 import msgspec
 
 from meshd.core import Persist
-from meshd.core.blob_ledger import footprint
 from protocols.appended import shortened
 from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant
@@ -37,8 +36,6 @@ class FileTable:
         self.copies_checksum = 0
         """The part of `checksum` that comes from second copies of the outputs of jobs."""
         self.size_bytes = 0
-        self.disk_bytes = 0
-        """The disk space that the files take, counting each name as a blob of its own."""
         self._by_time: list[PublishedFile] = []
         """The files by time of publication, among removed ones that are deleted lazily."""
         self._first = 0
@@ -68,7 +65,6 @@ class FileTable:
         self.files[file.name] = file
         self._toggle(file)
         self.size_bytes += file.size
-        self.disk_bytes += footprint(file.size)
         insort(self._by_time, file, self._first, key=_published_at)
         return Persist(self._prefix + file.name, msgspec.msgpack.encode(shortened(file)))
 
@@ -76,7 +72,6 @@ class FileTable:
         if (file := self.files.pop(name, None)) is not None:
             self._toggle(file)
             self.size_bytes -= file.size
-            self.disk_bytes -= footprint(file.size)
             self._prune()
         return Persist(self._prefix + name, None)
 

@@ -46,6 +46,7 @@ from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.outputs.losses import LossDetector
+from meshd.scheduler.jobs.outputs.refusals import OutputRefusal, no_second_holder, refusal_of
 from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -111,7 +112,7 @@ class _Made:
     second: NodeId | None = None
     """The node that is asked for the second copy."""
     copied_pages: int = 0
-    refusals: dict[NodeId, str] = field(default_factory=dict)
+    refusals: dict[NodeId, OutputRefusal] = field(default_factory=dict)
     """The nodes that keep no second copy, each with the reason."""
     is_published: bool = False
     lost_sinks: int = 0
@@ -344,12 +345,10 @@ class Publications(DeadlineReporter):
         if made.second is not None and not self._is_present(made.second):
             made.forget_second()
         effects: list[Effect] = []
-        code = "ok"
-        message = ""
         run = RunFiles(made.listing, made.files, made.second, made.is_foreign)
         if not made.is_published and (refusal := self._refusal((made.outputs, 0), run)):
-            code, message = refusal
-        elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
+            return [self._refuse(made, shard.scheduler, refusal, now)]
+        if copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made.refusals, now, shard.offer.sink)
             if made.second is not None:
                 request = CopyOutputs(
@@ -366,15 +365,13 @@ class Publications(DeadlineReporter):
                 return [self._courier.send(made.second, request, now)]
             if not made.refusals and (self._possible_holders() or self._is_cut_off(now)):
                 return self._await_holder(made, shard.scheduler, now)
-            code = "no-second-holder"
-            unknown = "none of 0.5.0 is known that has the same operator"
-            reasons = ", ".join(sorted({*made.refusals.values()})) or unknown
-            message = f"no other node keeps a second copy of its outputs: {reasons}"
-        elif not made.is_published:
+            refusal = no_second_holder(made.refusals.values())
+            return [self._refuse(made, shard.scheduler, refusal, now)]
+        if not made.is_published:
             made.is_published = True
             publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, (), made.lost_sinks)
             effects = self._publish(publication, run, now)
-        reply = OutputsPublished(*made.lease, code, message, made.second)
+        reply = OutputsPublished(*made.lease, "ok", "", made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
 
     def _publish(self, publication: UnsettledOutputs, run: RunFiles, now: Instant) -> list[Effect]:
@@ -386,33 +383,18 @@ class Publications(DeadlineReporter):
     def _is_refused(self, key: OutputPage, run: RunFiles) -> bool:
         return self._refusal(key, run) is not None
 
-    def _refusal(self, key: OutputPage, run: RunFiles) -> tuple[str, str] | None:
-        """Return the code and the message with which a run's files are refused, or None."""
-        files = run.files
+    def _refusal(self, key: OutputPage, run: RunFiles) -> OutputRefusal | None:
+        """Return why a run's files are refused, or None if they can be published."""
         if self.unsettled.is_full(key):
-            return "files-full", "its node keeps too many undelivered runs of it; check the sink"
-        if run.is_foreign and any(self._files.is_own(file.name) for file in files):
-            return "name-taken", "a file of its node's operator has the name; change `publish`"
-        if run.is_foreign and not self._files.fits_beside_own(files):
-            message = "its node belongs to another operator, whose files leave no room"
-            return "files-full", f"{message}; choose other nodes with `placement.operator`"
-        message = self._lack_of_room(key[0], files)
-        return ("files-full", message) if message else None
+            message = "its node keeps too many undelivered runs of it; check the sink"
+            return OutputRefusal("files-full", message)
+        return refusal_of(self._files, key[0].shard, run)
 
-    def _lack_of_room(self, outputs: ShardOutputs, files: tuple[OutputFile, ...]) -> str:
-        """Return why this node has no room for the files of a run, or "" if it has.
-
-        A job's outputs never displace each other, since the job would then complete without some.
-        """
-        if not self._files.has_room(files):
-            return "its node has no room for more published files; remove some (meshd file rm)"
-        folder = files[0].name.partition(f"/shard-{outputs.shard:04d}")[0] if files else ""
-        if folder and self._files.displaces_from(folder, files):
-            return (
-                "its node's retention would remove other outputs of this job to make room; "
-                "raise --files-max-mb there, or let the job use more nodes"
-            )
-        return ""
+    def _refuse(self, made: _Made, leader: NodeId, refusal: OutputRefusal, now: Instant) -> Effect:
+        assert made.lease is not None
+        code, message, is_temporary = refusal
+        reply = OutputsPublished(*made.lease, code, message, made.second, is_temporary or None)
+        return self._reply(leader, reply, now)
 
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._job_courier.send(node, reply, now)
@@ -485,7 +467,9 @@ class Publications(DeadlineReporter):
             if (made.outputs, made.second, made.copied_pages) == answered:
                 made.copied_pages += 1
                 if copied.code != "ok":
-                    made.refusals[source] = copied.code
+                    made.refusals[source] = OutputRefusal(
+                        copied.code, is_temporary=bool(copied.is_temporary)
+                    )
                     made.forget_second()
                 return self._proceed(made, 2, now)
         return []
@@ -523,23 +507,18 @@ class Publications(DeadlineReporter):
         """Publish a page whose fetches have all ended, and tell its maker the outcome."""
         request = copy.request
         maker = request.outputs.maker
-        effects: list[Effect] = []
-        if not (code := copy.code or self._copy_refusal(request)):
-            kept_at = self._router.clocks.local_time(maker, request.kept_at)
-            publication = UnsettledOutputs(
-                request.outputs,
-                request.page,
-                request.guardians,
-                kept_at,
-                (),
-                request.lost_sinks or 0,
-            )
-            effects = self._publish(publication, _run_of(request), now)
-        reply = OutputsCopied(request.outputs, request.page, code or "ok")
-        return [*effects, self._courier.send(maker, reply, now)]
+        key = (request.outputs, request.page)
+        if refusal := OutputRefusal(copy.code) if copy.code else self._copy_refusal(request):
+            reply = OutputsCopied(*key, refusal.code, refusal.is_temporary or None)
+            return [self._courier.send(maker, reply, now)]
+        kept_at = self._router.clocks.local_time(maker, request.kept_at)
+        lost_sinks = request.lost_sinks or 0
+        publication = UnsettledOutputs(*key, request.guardians, kept_at, (), lost_sinks)
+        effects = self._publish(publication, _run_of(request), now)
+        return [*effects, self._courier.send(maker, OutputsCopied(*key, "ok"), now)]
 
-    def _copy_refusal(self, request: CopyOutputs) -> str:
-        """Return why a page that has been fetched cannot be published, or "" if it can.
+    def _copy_refusal(self, request: CopyOutputs) -> OutputRefusal | None:
+        """Return why a page that has been fetched cannot be published, or None if it can.
 
         A late request of an earlier run must not replace the files of the run that followed it.
         """
@@ -549,9 +528,8 @@ class Publications(DeadlineReporter):
         made_at = self._router.clocks.local_time(request.outputs.maker, request.made_at)
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
             if file.date > made_at and file not in repeated:
-                return "name-taken"
-        refusal = self._refusal(key, _run_of(request))
-        return refusal[0] if refusal else ""
+                return OutputRefusal("name-taken")
+        return self._refusal(key, _run_of(request))
 
     # --- a guardian of the job ------------------------------------------------------------------
 

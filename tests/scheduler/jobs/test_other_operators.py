@@ -185,7 +185,8 @@ def test_their_outputs_get_only_the_room_that_our_files_leave(monkeypatch, limit
     publish(world, holder, "second")
     job = short_job(world, "b", "z", publish="z", publish_copies=2)
     world.run_for(20 * SECOND)
-    assert (folders(world, holder), world.job(job).row.code) == (["first", "second"], code)
+    assert (folders(world, holder), world.job(job).row.code) == (["first", "second"], "")
+    assert world.node("b").scheduler.coordinator.store.jobs[job].lack_of_room[1] == code
 
 
 def test_their_output_does_not_take_the_name_of_our_file():

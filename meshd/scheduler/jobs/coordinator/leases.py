@@ -107,7 +107,7 @@ class Leases:
                 if not self.deliveries.awaits_publication(job, shard):
                     return []
                 if message.code != "ok":
-                    return self.setbacks.on_failed(job, shard, message.code, message.message, now)
+                    return self.setbacks.on_unpublished(job, message, now)
                 return self.deliveries.on_published(job, source, message, now)
             case ResultStored() | ResultUnavailable():
                 return self._on_sink_message(job, message, now)

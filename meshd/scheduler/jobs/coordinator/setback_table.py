@@ -43,6 +43,8 @@ class Cause(Enum):
 
     RUN_FAILED = auto()
     HOLDER_FULL = auto()
+    FILES_FULL = auto()
+    """The run has finished, but there is no room yet to publish its files or their second copy."""
     STORE_FAILED = auto()
     """A write has failed for a reason other than room, which may or may not pass."""
     DAMAGE = auto()
@@ -116,6 +118,8 @@ _NO_ROOM = SetbackRule(outcome="had no room", wait=FULL_BACKOFF, counts_as=Cause
 SETBACKS: dict[Cause, SetbackRule] = {
     Cause.RUN_FAILED: _EXCUSED._replace(charge=Charge.ONE_RETRY),
     Cause.HOLDER_FULL: _NO_ROOM,
+    # It has its own count, because each finished run would otherwise reset the backoff.
+    Cause.FILES_FULL: _NO_ROOM._replace(counts_as=None),
     Cause.STORE_FAILED: _NO_ROOM._replace(tolerated=STORE_FAILURES_MAX, then=Cause.RUN_FAILED),
     # Damage is excused only a few times, because a disk may damage every copy.
     Cause.DAMAGE: _DAMAGED._replace(tolerated=DAMAGES_MAX, then=Cause.REPEATED_DAMAGE),
@@ -183,13 +187,16 @@ class SetbackHistory:
             return self.after(setback._replace(cause=rule.then), others)
         if rule.wait:
             setback = setback._replace(until=setback.until + rule.wait.delay_ns(count))
+        elif self.full and (self.full.cause, self.full.node) == (Cause.FILES_FULL, setback.node):
+            # Giving up the unpublished result is a setback too, which must not end the wait.
+            setback = setback._replace(until=max(setback.until, self.full.until))
         nodes = (setback.node, *others) if rule.avoids_node else ()
         return SetbackHistory(
             recent=(setback, *(each for each in self.recent if each.cause is not setback.cause)),
             counts={**self.counts, counted: count + 1, **({rule.resets: 0} if rule.resets else {})},
             avoided={**self.avoided, **dict.fromkeys(nodes, setback.until)},
             outcomes={**self.outcomes, **dict.fromkeys(nodes if rule.outcome else (), setback)},
-            full=setback if counted is Cause.HOLDER_FULL else self.full,
+            full=setback if counted in (Cause.HOLDER_FULL, Cause.FILES_FULL) else self.full,
             damaged=setback.damaged or self.damaged,
         )
 

@@ -21,7 +21,7 @@ from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from protocols import abilities
-from protocols.job import SUPERSEDED
+from protocols.job import SUPERSEDED, OutputsPublished
 from protocols.types import Cid, Duration, Instant, NodeId
 
 STORE_FAILED = "store-failed"
@@ -78,6 +78,16 @@ class Setbacks:
             cause = self._cause_of(job, number, code, message)
         setback = Setback(cause, holder, code, now, damaged)
         return self._apply(job, number, setback, message, now, wall_ns)
+
+    def on_unpublished(self, job: ActiveJob, reply: OutputsPublished, now: Instant) -> list[Effect]:
+        """Handle a run whose files were refused. A lack of room that may pass costs no retry."""
+        number = reply.shard
+        holder = job.shards[number].holder
+        assert holder is not None
+        if not reply.is_temporary or job.is_backup(number):
+            return self.on_failed(job, number, reply.code, reply.message, now)
+        setback = Setback(Cause.FILES_FULL, holder, reply.code, now)
+        return self._apply(job, number, setback, reply.message, now)
 
     def on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
         """Wait for a full sink, give way to a later attempt, or else run the shard again."""

@@ -1,0 +1,66 @@
+"""Decides whether a node may publish the files of a run, and whether a refusal can pass."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from meshd.network.files.published import PublishedFiles
+from meshd.scheduler.jobs.unsettled import RunFiles
+
+NO_SECOND_HOLDER = "no-second-holder"
+"""The code of a run whose outputs are to have a second copy, which no node keeps."""
+
+_NO_ROOM = ("store-full", "disk-full", "fetches-full")
+"""The codes with which a node of any release reports that it cannot fetch a copy at present."""
+
+
+class OutputRefusal(NamedTuple):
+    """The reason why a run's files are not published."""
+
+    code: str
+    message: str = ""
+    is_temporary: bool = False
+    """Whether the files would fit once other data is removed, so that their job should wait."""
+
+
+def refusal_of(files: PublishedFiles, shard: int, run: RunFiles) -> OutputRefusal | None:
+    """Return why the files of a shard's run cannot be added to a node's, or None if they can.
+
+    A job's outputs never displace each other, since the job would then complete without some.
+    """
+    if run.is_foreign and any(files.is_own(file.name) for file in run.files):
+        message = "a file of its node's operator has the name; change `publish`"
+        return OutputRefusal("name-taken", message)
+    if not files.fits_alone(run.files):
+        message = (
+            "its files alone exceed its node's limits on published files; "
+            "raise --blobs-max-mb or --files-max-mb there, or use more shards"
+        )
+        return OutputRefusal("files-full", message)
+    if run.is_foreign and not files.fits_beside_own(run.files):
+        message = (
+            "its node belongs to another operator, whose files leave no room; "
+            "choose other nodes with `placement.operator`"
+        )
+        return OutputRefusal("files-full", message, is_temporary=True)
+    if not files.has_room(run.files):
+        message = "its node has no room for more published files; remove some (meshd file rm)"
+        return OutputRefusal("files-full", message, is_temporary=True)
+    folder = run.files[0].name.partition(f"/shard-{shard:04d}")[0] if run.files else ""
+    if folder and files.displaces_from(folder, run.files):
+        message = (
+            "its node's retention would remove other outputs of this job to make room; "
+            "raise --files-max-mb there, or let the job use more nodes"
+        )
+        return OutputRefusal("files-full", message)
+    return None
+
+
+def no_second_holder(refusals: Collection[OutputRefusal]) -> OutputRefusal:
+    """Return the refusal of a run, given those of all nodes that were asked for its second copy."""
+    unknown = "none of 0.5.0 is known that has the same operator"
+    reasons = ", ".join(sorted({each.code for each in refusals})) or unknown
+    message = f"no other node keeps a second copy of its outputs: {reasons}"
+    is_temporary = any(each.is_temporary or each.code in _NO_ROOM for each in refusals)
+    return OutputRefusal(NO_SECOND_HOLDER, message, is_temporary)
