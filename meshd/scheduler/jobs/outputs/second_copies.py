@@ -4,6 +4,9 @@ Each holder records the node of a file's other copy, its *partner*. It compares 
 the partner announces itself, as it does after every restart. A partner that lacks a file fetches it
 again, unless it has removed it on purpose. A partner that is lost, or refuses, is replaced. The new
 partner is recorded before it is asked, so that a restart or a removal always finds it.
+
+A node in a roster need never announce itself, and cannot tell a lost disk from its first start. Its
+list is therefore also polled.
 """
 
 from __future__ import annotations
@@ -22,9 +25,8 @@ from meshd.core import (
     OwnerKind,
     ProblemsFound,
 )
-from meshd.core.blob_ledger import footprint
 from meshd.network.courier import Courier
-from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
+from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.coordinator.held_inputs import RETURN_NS
 from meshd.scheduler.jobs.outputs.census import OutputCensus, as_outputs
@@ -53,6 +55,9 @@ REPAIRING = Backoff(10 * SECOND, 10 * MINUTE)
 REFUSAL_NS = HOUR
 """Time for which a node that has refused copies is not asked for any."""
 
+ROSTER_POLL_NS = HOUR
+"""Interval at which the list of a partner that is in the roster is compared."""
+
 
 @dataclass(slots=True)
 class _Partner:
@@ -63,6 +68,7 @@ class _Partner:
     unlisted: frozenset[PublishedFile] = frozenset()
     """The files that it lacks and cannot be asked for, because it runs release 0.5.0."""
     is_compared: bool = True
+    compared_at: Instant = 0
     lost_at: Instant | None = None
     refuses_until: Instant = 0
     asked: tuple[PublishedFile, ...] = ()
@@ -117,6 +123,17 @@ class SecondCopies:
         self._partners.setdefault(node, _Partner())
         if self._census.is_lost(node, now):
             self.on_news(node, now)
+        elif self._is_polled(node) and node not in self.retries:
+            self.retries.add(node, now + ROSTER_POLL_NS)
+
+    def _is_polled(self, node: NodeId) -> bool:
+        return node in self._router.directory.roster.members
+
+    def _needs_list(self, node: NodeId, steady: Instant) -> bool:
+        """Return whether a partner's list has to be compared, because of news or of its age."""
+        partner = self._partners[node]
+        is_old = partner.compared_at + ROSTER_POLL_NS <= steady and not partner.lacking
+        return (is_old and self._is_polled(node)) or not partner.is_compared
 
     def on_news(self, node: NodeId, now: Instant) -> None:
         """Look at a partner again, because it may have been lost or restarted."""
@@ -127,7 +144,8 @@ class SecondCopies:
     def on_listed(self, node: NodeId, now: Instant) -> None:
         """Find the files that a partner lacks. Release 0.5.0 cannot say if it has removed them."""
         partner = self._partners.get(node)
-        if partner is None or partner.is_compared:
+        steady = self._router.steady.read(now)
+        if partner is None or not self._needs_list(node, steady):
             return
         there = self._census.files_of(node)
         is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
@@ -136,6 +154,7 @@ class SecondCopies:
         partner.lacking = {file: partner.lacking.get(file, False) for file in lacking if is_able}
         partner.unlisted = frozenset(() if is_able else lacking)
         partner.is_compared = True
+        partner.compared_at = steady
         self.retries.add(node, now)
 
     def on_reply(self, source: NodeId, reply: CopiesKept, now: Instant) -> list[Effect]:
@@ -181,13 +200,15 @@ class SecondCopies:
         if is_lost:
             partner.is_compared = False
             partner.lacking = dict.fromkeys(self.shared_with(node), False) | partner.lacking
-        elif not partner.is_compared and self.shared_with(node):
+        elif self._needs_list(node, steady) and self.shared_with(node):
             return [*self.retries.send(node, [node], None, now), FilesWanted((node,), follow=False)]
         partner.lacking = {f: new for f, new in partner.lacking.items() if self.is_shared(f, node)}
         if not partner.lacking:
             self.retries.remove(node)
             if is_lost:
                 del self._partners[node]
+            elif self._is_polled(node) and self.shared_with(node):
+                self.retries.add(node, now + ROSTER_POLL_NS)
             return []
         patience_ns = self._router.pace.stretch(RETURN_NS)
         if partner.lost_at and steady < partner.lost_at + patience_ns:
@@ -303,9 +324,7 @@ class CopyReceiver:
             here = files.get(file.name)
             if here and (here.cid != file.cid or not here.copy or here in files.in_doubt):
                 return "name-taken"
-        new = [footprint(file.size) for file in wanted if files.get(file.name) is None]
-        is_too_large = 0 < files.bytes_max < files.disk_bytes + sum(new)
-        return "files-full" if is_too_large or files.count + len(new) > PUBLISHED_MAX else ""
+        return "" if files.fits(wanted) else "files-full"
 
     def _finish(self, source: NodeId, request: KeepCopies, code: str, now: Instant) -> list[Effect]:
         """Publish the copies unless `code` refuses them, and reply once they are on disk."""
