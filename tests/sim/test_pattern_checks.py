@@ -52,6 +52,16 @@ def reboot(world: World, name: str) -> None:
     world.run_for(SECOND)
 
 
+def test_a_pattern_warns_of_what_others_have_published_in_a_jobs_folder(world):
+    folder = f"tiles/{run(world, 'raw/one', publish='tiles')}"
+    assert not warnings(world, folder)
+    other = run(world, "raw/two", publish=folder)
+    publish(world, "c", f"{folder}/extra")
+    world.run_for(SECOND)
+    warning = warnings(world, folder)
+    assert f"b:{folder}/{other}/shard-0000" in warning and f"c:{folder}/extra" in warning
+
+
 def test_only_runs_over_the_same_names_are_a_mixture_in_any_stage_of_a_chain(world):
     def chain(raw: str) -> JobId:
         return run(world, f"clean/{run(world, raw, publish='clean')}", publish="tiles")

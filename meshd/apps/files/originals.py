@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.files.publisher import check_name, make_room, name_taken, publish
+from meshd.apps.files.publisher import check_new_name, make_room, name_taken, publish
 from meshd.apps.files.schema import WatchFolderRequest
 from meshd.core import OriginalsChanged
 from meshd.core.files import Original
@@ -155,7 +155,7 @@ class FolderOriginals:
     async def _publish(self, path: str, version: FileVersion) -> None:
         context = self._context
         name = self.prefix + path
-        check_name(name)
+        check_new_name(context, name)
         known = self._known(path)
         repairs = 0
         if known is not None and known.is_lost and _resembles(known, version):

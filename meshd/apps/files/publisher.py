@@ -16,8 +16,11 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.network.files.names import name_fault
-from meshd.network.files.published import STORE_SHARE_MAX
+from meshd.network.files.published import PUBLISHED_MAX, STORE_SHARE_MAX
+from meshd.scheduler.jobs.outputs.census import shard_named
+from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
 from protocols.bounds import BLOB_BYTES_MAX
+from protocols.cid import Hasher
 from protocols.errors import InputError, MeshError
 from protocols.files import PublishedFile
 from protocols.types import Cid
@@ -35,14 +38,26 @@ def check_name(name: str, noun: str = "name") -> None:
         raise InputError("bad-file-name", f"{name[:300]!r} is not a valid {noun}: {fault}")
 
 
-def check_room(context: DaemonContext, name: str, size: int) -> None:
-    """Check that a file of `size` bytes is within the limits on published files.
+def check_new_name(context: DaemonContext, name: str) -> None:
+    """Raise InputError "bad-file-name" if a name is invalid, or is inside the folder of a job.
+
+    The name of one of that job's outputs is allowed, so that a lost or damaged one can be supplied
+    again. A pattern's check compares such a file with the job's listing.
+    """
+    check_name(name)
+    folder = enclosing_folder(name.rpartition("/")[0], context.node.scheduler)
+    if folder and shard_named(name, folder) is None:
+        raise InputError("bad-file-name", f"{name!r} is not a valid name: {folder_fault(folder)}")
+
+
+def check_room(context: DaemonContext, name: str, size: int, cid: Cid | None = None) -> None:
+    """Check that a file of `size` bytes, with the content `cid` if known, is within the limits.
 
     Raises:
         MeshError: "blob-too-large" or "files-full".
     """
     files = context.node.files
-    code = files.refusal(name, size)
+    code = files.refusal(name, size, cid)
     if code == "blob-too-large":
         message = f"{name} has more than {BLOB_BYTES_MAX:,} bytes; publish it in several pieces"
         raise InputError(code, message)
@@ -51,7 +66,7 @@ def check_room(context: DaemonContext, name: str, size: int) -> None:
     if 0 < files.bytes_max < footprint(size):
         limit = "files" if files.bytes_max == files.retention.size_bytes else "blobs"
         why = f"all published files may take {files.bytes_max:,} bytes; raise --{limit}-max-mb"
-    elif 0 < files.bytes_max < files.disk_bytes + footprint(size):
+    elif files.count < PUBLISHED_MAX or files.get(name):
         why = (
             f"published files take {files.disk_bytes:,} of the {files.bytes_max:,} bytes that they "
             "may; remove some (meshd file rm), set --files-max-mb, or raise --blobs-max-mb"
@@ -131,20 +146,10 @@ async def publish(
         MeshError: "bad-file-name"; "name-taken" if another file has the name and may not be
             replaced; "disk-full" or "store-full"; or an error of `check_room`.
     """
-
-    async def within_limits() -> AsyncIterator[bytes]:
-        size = 0
-        async for chunk in chunks:
-            size += len(chunk)
-            check_room(context, name, size)
-            yield chunk
-        if original is None and context.node.files.displaces(name, size):
-            with suppress(MeshError):  # The store decides, and it may have this content already.
-                await make_room(context, name, size, can_wait=False)
-
-    check_name(name)
+    check_new_name(context, name)
     context.check_store()
-    blob = await BlobsApi(context).put(within_limits())
+    checked = _within_limits(context, name, chunks, makes_room=original is None)
+    blob = await BlobsApi(context).put(checked)
     cid = Cid(blob.cid)
     file = context.node.files.get(name)
     if file is not None and file.cid != cid and not may_replace:
@@ -155,6 +160,29 @@ async def publish(
     if file is None or file.cid != cid:  # A standing job or another request has been quick.
         return PublishedFile(name, cid, blob.bytes, context.clock.now())
     return file
+
+
+async def _within_limits(
+    context: DaemonContext, name: str, chunks: AsyncIterator[bytes], *, makes_room: bool
+) -> AsyncIterator[bytes]:
+    """Pass on the content of a new file, and raise as `check_room` once it cannot fit any more.
+
+    Until it is larger than all published files together, it may be a copy of one of them.
+    """
+    files = context.node.files
+    hasher = Hasher()
+    size = 0
+    async for chunk in chunks:
+        size += len(chunk)
+        if size > min(files.disk_bytes, BLOB_BYTES_MAX):
+            check_room(context, name, size)
+        hasher.update(chunk)
+        yield chunk
+    cid = hasher.cid()
+    check_room(context, name, size, cid)
+    if makes_room and files.displaces(name, size, cid):
+        with suppress(MeshError):  # The store decides, and it may have this content already.
+            await make_room(context, name, size, can_wait=False)
 
 
 async def _submit(context: DaemonContext, request: FilePublished) -> None:
@@ -172,5 +200,5 @@ async def _submit(context: DaemonContext, request: FilePublished) -> None:
             context.blobs.retain(request.cid)  # A job with the same blob may have released it.
     for note in refusals.drain():
         assert isinstance(note, Note)
-        check_room(context, name, request.size)
+        check_room(context, name, request.size, request.cid)
         raise MeshError(str(note.fields["code"]), f"{name} was not published; try again")

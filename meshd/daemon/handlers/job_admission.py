@@ -26,6 +26,7 @@ from meshd.host.jobfiles import validate
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
+from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
@@ -101,8 +102,16 @@ def read_spec(context: DaemonContext, raw: JsonObject, job: str | None = None) -
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec) or _size_faults(context, spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
+    _check_prefix(context, spec)
     spec = resolve_reuse(context, spec, job)
     return _resolve_placement(spec, context.node.trust.policy, context.clock.now())
+
+
+def _check_prefix(context: DaemonContext, spec: JobSpec) -> None:
+    """Raise "bad-job" if a job would publish its outputs inside the folder of another job."""
+    node = context.node
+    if folder := enclosing_folder(spec.publish or "", node.scheduler, node.publications.census):
+        raise InputError("bad-job", f"the job cannot be accepted: publish: {folder_fault(folder)}")
 
 
 def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:

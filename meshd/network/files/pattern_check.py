@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import NamedTuple
 
 from meshd.base.names import some_names
@@ -101,6 +102,7 @@ def check_pattern(
         warnings.append(_describe_remade(remade, gone))
     warnings += _job_warnings(pattern, jobs, missing, taken)
     warnings += _unlisted_warnings(pattern, files, jobs)
+    warnings += _intruder_warnings(pattern, files)
     sources = {output.name: output.source for job in jobs for output in job.outputs}
     return [file._replace(source=sources.get(file.name, "")) for file in files], warnings
 
@@ -260,6 +262,27 @@ def _unlisted_warnings(
             f"{pattern!r} matches files that are not in their job's listing, and may come from "
             f"another run of a shard: {some_names(unlisted, 3)}; remove them with `meshd file rm` "
             "on their nodes, or use --outputs-of"
+        )
+
+
+def _intruder_warnings(pattern: str, files: Sequence[MatchedFile]) -> Iterator[str]:
+    """Warn of files that others have published inside the folder of a job's matching outputs.
+
+    A daemon allows that if it has not heard of the job, or runs release 0.6.0 or earlier.
+    """
+    parsed = [(file, parse_output_name(file.name)) for file in files]
+    named = [(file, f"{parts.prefix}/{parts.job}" if parts else "") for file, parts in parsed]
+    folders = {folder for file, folder in named if file.copy}
+    intruders = []
+    for file, own in named if folders else ():
+        parents = accumulate(file.name.split("/")[:-1], "{}/{}".format)
+        if any(parent in folders and parent != own for parent in parents):
+            intruders.append(f"{file.node_name}:{file.name}")
+    if intruders:
+        yield (
+            f"{pattern!r} matches files inside the folder of a job that has not made them: "
+            f"{some_names(intruders, 3)}; remove them with `meshd file rm` on their nodes, or use "
+            "--outputs-of"
         )
 
 

@@ -83,6 +83,16 @@ def is_task(job: JobId) -> bool:
     return parse_id(job).kind is IdKind.TASK
 
 
+def is_tagged(text: str) -> bool:
+    """Return whether a text has the form of an identity, such as "nightly@3f9a01c2"."""
+    return re.fullmatch(r"[A-Za-z0-9._-]+@[0-9a-f]{8}", text) is not None
+
+
+def is_random(text: str) -> bool:
+    """Return whether a text has the form of the id that a job gets if its user chooses none."""
+    return re.fullmatch(r"[0-9a-f]{16}", text) is not None
+
+
 def untagged(job: str) -> JobId:
     """Return an id without its tag. This is the id that a user chose, unless that is long."""
     parsed = parse_id(job)
