@@ -155,6 +155,9 @@ RECALLS = Ability(V6)
 RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 """The node delivers the letters of a sender that has lost the numbers of its streams."""
 
+KEPT_RUNS = Ability(V7)
+"""The node understands `UNLESS_BEGUN`, and continues a run that is offered again on any link."""
+
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""
 

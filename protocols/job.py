@@ -437,6 +437,9 @@ class OutputsPublished(LastFieldOptional, frozen=True, tag="published"):
     """Whether only room is lacking, which the removal of other data would make."""
 
 
+UNLESS_BEGUN = "unless-begun"
+"""The code of a `Release` that a holder ignores if the shard is running or has a result."""
+
 JOB_ENDED = "job-ended"
 """The code of a `Release` for a job that has ended, whatever the reason."""
 

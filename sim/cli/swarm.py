@@ -30,6 +30,7 @@ from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
+from sim.fuzz.silences import SILENCE_SEEDS, SILENCE_SOMETIMES
 from sim.fuzz.sometimes import (
     CHAIN_SOMETIMES,
     SEEDS_TO_REACH_ALL,
@@ -173,6 +174,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return CHAIN_SOMETIMES
     if seed in LOST_DISK_SEEDS:
         return LOST_DISK_SOMETIMES
+    if seed in SILENCE_SEEDS:
+        return SILENCE_SOMETIMES
     return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES
 
 

@@ -38,6 +38,7 @@ from sim.fuzz.recovery_time import RECOVERY_S as RECOVERY_S
 from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
+from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
 from sim.fuzz.topologies import (
     LASTING_UNTIL,
@@ -110,6 +111,10 @@ def _generate_without_removal(seed: int) -> GeneratedScenario:
     if seed in LOST_DISK_SEEDS:
         loss = LostDiskScenario(random_stream(seed, "lost disks"))
         return GeneratedScenario(seed, loss.draw(f"swarm-{seed}"), "lost disk", loss.faults)
+    if seed in SILENCE_SEEDS:
+        faults = Counter[str]()
+        silent = silence_scenario(random_stream(seed, "silences"), f"swarm-{seed}", faults)
+        return GeneratedScenario(seed, silent, "silences", faults)
     if seed in CHAIN_SEEDS:
         chain = ChainScenario(random_stream(seed, "chains"))
         draw = chain.reruns if seed % 2 else chain.one_job

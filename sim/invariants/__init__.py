@@ -43,6 +43,7 @@ from sim.invariants.reuse import ReusedOutputs
 from sim.invariants.revocations import FinalRevocations
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
+from sim.invariants.silences import SurvivingRuns
 from sim.invariants.sky import SkyAgreement
 from sim.invariants.slots import MakingWay, SlotUse
 from sim.invariants.standing import StandingResults
@@ -66,6 +67,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     PassLinks,
     SkyAgreement,
     LeaseSafety,
+    SurvivingRuns,
     EndingJobs,
     ChildResults,
     ReplicationSafety,

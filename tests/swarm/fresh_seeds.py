@@ -20,6 +20,7 @@ from sim.fuzz.lost_disks import LOST_DISK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.seed_run import SeedResult
+from sim.fuzz.silences import SILENCE_SEEDS
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 
 
@@ -45,8 +46,9 @@ KINDS = (
     Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 6),
     Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 6),
     Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 6),
-    Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 15),
+    Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 20),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
+    Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
 )
 
 

@@ -90,7 +90,7 @@ def test_lease_expiry_replaces_that_shard_alone_under_a_later_epoch() -> None:
     at = harness.coordinator.next_deadline()
     assert at == T0 + 3 * SECOND + 2 * 20 * MILLISECOND
     effects = harness.coordinator.wake(at)
-    assert messages(effects)[0] == (C, Release(J, 1, 1, "lease-expired"))
+    assert [node for node, _ in messages(effects)] == [D], "C may return with its run"
     assert offers(effects) == [(D, 1, 2)]
     assert reports(effects) == [("replaced", 1, "lease-expired"), ("offered", 1, "")]
     assert harness.row(0) == unchanged and harness.row(1).replaced == 1

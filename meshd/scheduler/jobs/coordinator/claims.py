@@ -24,11 +24,26 @@ class Claims:
         self.absent: dict[int, AbsentHolder] = {}
         """The node for which each row is held back beyond that period."""
         self.former: dict[int, dict[NodeId, FormerLease]] = {}
-        """The holders that lost each row behind a gap, and may still return with their work."""
+        """The holders that lost each row in a silence, and may still return with their work."""
+        self.inherited: dict[int, int] = {}
+        """The highest epoch of each row's leases from before the takeover or restart."""
+        self.adopted: set[tuple[int, int]] = set()
+        """The row and the epoch of each of those leases that has been adopted."""
 
-    def expect(self, number: int, until: Instant) -> None:
+    def is_inherited(self, number: int, epoch: int) -> bool:
+        """Return whether a lease is from before the takeover or restart, and not yet adopted."""
+        return epoch <= self.inherited.get(number, 0) and (number, epoch) not in self.adopted
+
+    def on_adopted(self, number: int, epoch: int) -> None:
+        """Stop waiting for the holder of a lease, which has claimed its row."""
+        if self.is_inherited(number, epoch):
+            self.adopted.add((number, epoch))
+        self.stop_holding_back(number)
+
+    def expect(self, number: int, epoch: int, until: Instant) -> None:
         """Place no shard before `until`, because a node may still hold this row and claim it."""
         self.awaited.add(number)
+        self.inherited[number] = epoch
         self.until = max(self.until, until)
         self._stir()
 
@@ -41,11 +56,12 @@ class Claims:
         self.absent.pop(number, None)
         self._stir()
 
-    def on_lost_behind_gap(self, number: int, holder: NodeId, lease: FormerLease) -> None:
+    def on_holder_silent(self, number: int, holder: NodeId, lease: FormerLease) -> None:
         """Remember a holder that is not told to stop. It may not know of its latest epoch."""
         former = self.former.setdefault(number, {})
-        if holder not in former or former[holder].inputs != lease.inputs:
-            former[holder] = lease
+        if holder in former and former[holder].inputs == lease.inputs:
+            lease = lease._replace(epoch=former[holder].epoch)
+        former[holder] = lease
 
     def on_released(self, number: int, holder: NodeId) -> None:
         """Forget a holder that has been told to stop."""
@@ -56,6 +72,7 @@ class Claims:
         """Adopt no earlier run of a row."""
         self.awaited.discard(number)
         self.former.pop(number, None)
+        self.inherited.pop(number, None)
 
 
 class AbsentHolder(NamedTuple):
@@ -71,8 +88,12 @@ class AbsentHolder(NamedTuple):
 
 
 class FormerLease(NamedTuple):
-    """A lease that has expired without a `Release`, so that its run may have gone on."""
+    """A lease that has expired while its holder was silent, and whose run may have gone on."""
 
     epoch: int
     inputs: bytes | None
     """Digest of the inputs of that run, or None if they are unknown or fixed."""
+    has_result: bool = False
+    """Whether the holder had already reported a result."""
+    is_awaited: bool = False
+    """Whether the holder had accepted the shard, and no offer has waited for its claim yet."""

@@ -94,7 +94,7 @@ class ShardDispatcher:
         self, job: ActiveJob, holder: NodeId, shards: list[int], now: Instant
     ) -> list[int]:
         """Return those shards of a suspect behind a gap that another node would deliver sooner."""
-        rows = [shard for shard in shards if self._grants.may_return(job, shard, now)]
+        rows = [shard for shard in shards if self._grants.may_work_behind_gap(job, shard, now)]
         chosen: list[int] = []
         for work, group in stages.by_work(job, rows):
             bookings = {shard: job.watches[shard].booking for shard in group}

@@ -4,8 +4,8 @@ Every offer has a new epoch that acts as a fencing token, so a shard has only on
 messages from earlier holders are rejected. A shard that loses its holder goes back to waiting, and
 the coordinator places it again without disturbing the other shards.
 
-A holder that falls silent behind a gap is not told to stop. If it returns with its work before the
-next holder has finished, it gets the shard back under a further epoch.
+A holder that falls silent is not told to stop its runs. If it returns with its work before the next
+holder has finished, it gets the shard back under a further epoch (see `returning_holders`).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from meshd.core import Effect, Note, PayloadLost, ReportJob
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.coordinator import offers, stages
+from meshd.scheduler.jobs.coordinator import offers, returning_holders, stages
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
-from meshd.scheduler.jobs.coordinator.claims import FormerLease
+from meshd.scheduler.jobs.coordinator.claims import AbsentHolder, FormerLease
 from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_deadline import (
@@ -33,6 +33,7 @@ from meshd.scheduler.jobs.coordinator.lease_deadline import (
     lease_length_ns,
 )
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.returning_holders import ReturnedRun
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, Cause, Setback
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
@@ -52,9 +53,9 @@ from protocols import abilities
 from protocols.errors import InputError
 from protocols.job import (
     JOB_ENDED,
+    UNLESS_BEGUN,
     Adopt,
     Decline,
-    Finished,
     HolderMessage,
     InputsReady,
     Leased,
@@ -178,6 +179,21 @@ class LeaseGrants:
         if self._waits_for_newer_node(job, shard, node, now):
             job.place_by(now)
             return False
+        return not (shard in job.claims.former and self._awaits_claim(job, shard, node, now))
+
+    def _awaits_claim(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
+        """Give a former holder one chance to claim its run, if an offer would restart that run.
+
+        Most offers continue it, but not those in a pipeline or those to a node of release 0.6.0.
+        """
+        former = job.claims.former[shard].get(node)
+        if former is None or not former.is_awaited or self._loads.gaps.arrival(node, now):
+            return False
+        if shard not in job.gangs and self._router.directory.supports(node, abilities.KEPT_RUNS):
+            return False
+        job.claims.former[shard][node] = former._replace(is_awaited=False)
+        due_at = now + self._claim_window_ns(job, shard)
+        job.claims.hold_back(shard, AbsentHolder(node, due_at, due_at))
         return True
 
     def _lease(
@@ -292,7 +308,7 @@ class LeaseGrants:
         watch = job.watches[shard]
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
         watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
-        job.claims.stop_holding_back(shard)
+        job.claims.on_adopted(shard, claim.epoch)
         row = job.shards[shard]
         job.lease(shard, node, named=row.named if claim.epoch == row.epoch else None)
         self.extend(job, shard, now)
@@ -372,9 +388,13 @@ class LeaseGrants:
         """Delay placement after a takeover or restart, so that nodes can claim running shards."""
         job.place_by(now)
         for shard in job.waiting:
-            if job.shards[shard].epoch:
-                window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-                job.claims.expect(shard, now + self._router.pace.stretch(window_ns))
+            if epoch := job.shards[shard].epoch:
+                job.claims.expect(shard, epoch, now + self._claim_window_ns(job, shard))
+
+    def _claim_window_ns(self, job: ActiveJob, shard: int) -> Duration:
+        """Return a time within which any node that holds a shard renews its lease."""
+        window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
+        return self._router.pace.stretch(window_ns)
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
@@ -442,7 +462,7 @@ class LeaseGrants:
             if lost.code == "payload-too-large":
                 job.fail("shard-too-large")
                 return []
-            if lost.code == "expired" and self.may_return(job, shard, now):
+            if lost.code == "expired" and self.may_work_behind_gap(job, shard, now):
                 self._on_unreached(job, shard, Cause.HOLDER_SILENT, lost.code, now)
                 return self._give_up_on_holder(job, shard, lost.code, now)
             if lost.node != self._me:  # A local send failure says nothing about the destination.
@@ -461,9 +481,9 @@ class LeaseGrants:
         """Respond to a node that reports on a lease that is not valid here.
 
         If the lease is from an earlier leader and the shard is still unassigned, the shard is
-        adopted. So it may be if the lease has expired behind a gap. If another node leads the job,
-        the sender is redirected to the job's guardians with `NotLeader`. Otherwise it gets a
-        `Release` with `code`, which tells it to stop.
+        adopted. So it may be if the lease has expired. If another node leads the job, the sender is
+        redirected to the job's guardians with `NotLeader`. Otherwise it gets a `Release` with
+        `code`, which tells it to stop.
         """
         if job is None and self._replicator.knows_ended(claim.job):
             code = JOB_ENDED
@@ -487,43 +507,32 @@ class LeaseGrants:
             # A leader of an earlier release makes pipelines even in a job that reuses outputs.
             is_stranded = isinstance(claim, Leased) and claim.unfed and shard not in job.gangs
             if is_orphan and not is_stranded and node not in stages.refused(job, shard):
-                work = job.row.spec.work(job.spec_of(shard))
-                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
-                may_adopt = job.allows(JobEvent.LEASE_GRANTED) and not is_excluded
+                may_adopt = job.allows(JobEvent.LEASE_GRANTED) and self._may_hold(job, shard, node)
                 return self.adopt(job, claim, node, now) if may_adopt else []
         return self.messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
+
+    def _may_hold(self, job: ActiveJob, shard: int, node: NodeId) -> bool:
+        """Return whether a node meets the permanent constraints of a shard."""
+        work = job.row.spec.work(job.spec_of(shard))
+        return not self._constraints.permanent_reasons(job.row.spec, (node,), work)
 
     def _on_return(
         self, job: ActiveJob, node: NodeId, claim: HolderMessage, now: Instant
     ) -> list[Effect] | None:
-        """Answer a holder that was lost behind a gap, or return None if its work is of no use.
-
-        It gets the shard back if no other node has begun, or if it is the first to have a result.
-        Until then both copies run.
-        """
+        """Answer a holder that was taken for lost, or return None if its work is of no use."""
         shard = claim.shard
-        row = job.shards[shard]
-        watch = job.watches[shard]
-        former = job.claims.former.get(shard, {}).get(node)
-        if former is None or claim.epoch < former.epoch or row.holder == node:
+        former = returning_holders.former_lease(job, node, claim)
+        if former is None or not self._may_hold(job, shard, node):
             return None
-        is_needed = row.phase in (Phase.OFFERED, Phase.HELD) or shard in job.waiting
-        is_voter = any(job.shards[copy].holder == node for copy in job.copies[job.shard_of(shard)])
-        if not is_needed or is_voter or job.shard_of(shard) in job.outputs:
+        decision = returning_holders.judge(job, node, claim, former)
+        if decision is ReturnedRun.USELESS:
             return None
-        if job.spec_of(shard).takes:
-            inputs = offers.digest_of_inputs(job, shard)
-            if inputs is None:
-                return []  # The holder of an input may be returning too.
-            if inputs != former.inputs:
-                return None
-        is_first = isinstance(claim, Finished) and claim.code == "ok"
-        is_untaken = row.phase is Phase.WAITING or shard in job.offered_ahead
-        if not (is_first or is_untaken) or not job.allows(JobEvent.LEASE_GRANTED):
-            return []
-        overtaken = [] if row.holder is None else self.reclaim(job, shard, "overtaken", now)
+        if decision is ReturnedRun.CONTINUED:
+            return self._release_unless_begun(job, shard, node, claim.epoch, now)
+        is_taken = job.shards[shard].holder is not None
+        overtaken = self.reclaim(job, shard, "overtaken", now) if is_taken else []
         adopted = self.adopt(job, claim, node, now)
-        watch.on_inputs(former.inputs)
+        job.watches[shard].on_inputs(former.inputs)
         return [*overtaken, *adopted]
 
     # --- a holder loses its shard ---------------------------------------------------------------
@@ -551,13 +560,13 @@ class LeaseGrants:
         """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon.
 
         Args:
-            is_trusted: Whether the holder's work may be adopted if it returns from a gap.
+            is_trusted: Whether the holder's work may be adopted if it returns.
         """
         holder = job.shards[shard].holder
         if holder is not None:
             self._loads.suspend(holder, now)
             self._on_unreached(job, shard, Cause.HOLDER_SILENT, "lease-expired", now)
-        if is_trusted and self.may_return(job, shard, now):
+        if is_trusted and returning_holders.is_adoptable(job, shard):
             return self._give_up_on_holder(job, shard, "lease-expired", now)
         return self.reclaim(job, shard, "lease-expired", now)
 
@@ -571,24 +580,40 @@ class LeaseGrants:
         is_planned = stops_at is not None and stops_at <= now
         job.set_back(shard, Setback(cause, holder, OUTAGE if is_planned else code, now))
 
-    def may_return(self, job: ActiveJob, shard: int, now: Instant) -> bool:
-        """Return whether a shard's holder may be working behind a gap, on inputs that are known."""
+    def may_work_behind_gap(self, job: ActiveJob, shard: int, now: Instant) -> bool:
+        """Return whether passes connect a shard's holder, and its run could be adopted alone."""
         holder = job.shards[shard].holder
-        if holder is None or shard in job.gangs or job.split or job.shards[shard].reused:
+        if holder is None or shard in job.gangs or not returning_holders.is_adoptable(job, shard):
             return False
-        is_known = not job.spec_of(shard).takes or job.watches[shard].inputs is not None
-        return is_known and self._deadlines.is_intermittent(holder, now)
+        return self._deadlines.is_intermittent(holder, now)
 
     def _give_up_on_holder(
         self, job: ActiveJob, shard: int, code: str, now: Instant
     ) -> list[Effect]:
-        """Queue a shard for placement like `reclaim`, but let its holder go on with it."""
+        """Queue a shard for placement like `reclaim`, but let its holder go on with its run."""
         row = job.shards[shard]
-        assert row.holder is not None
-        self._loads.on_ended(row.holder, (job.name, shard))
-        lease = FormerLease(row.epoch, job.watches[shard].inputs)
-        job.claims.on_lost_behind_gap(shard, row.holder, lease)
-        return [*self.tell_rule(job, shard, code, now), self._requeue(job, shard, code, now)]
+        holder = row.holder
+        assert holder is not None
+        self._loads.on_ended(holder, (job.name, shard))
+        lease = FormerLease(
+            row.epoch,
+            job.watches[shard].inputs,
+            has_result=row.phase is Phase.FINISHED,
+            is_awaited=row.phase is not Phase.OFFERED,
+        )
+        job.claims.on_holder_silent(shard, holder, lease)
+        effects = self._release_unless_begun(job, shard, holder, row.epoch, now)
+        effects += self.tell_rule(job, shard, code, now)
+        return [*effects, self._requeue(job, shard, code, now)]
+
+    def _release_unless_begun(
+        self, job: ActiveJob, shard: int, holder: NodeId, epoch: int, now: Instant
+    ) -> list[Effect]:
+        """Have a former holder drop a shard that still waits, unless it needs work for a gap."""
+        keeps_runs = self._router.directory.supports(holder, abilities.KEPT_RUNS)
+        if not keeps_runs or self._deadlines.is_intermittent(holder, now):
+            return []
+        return [self.messenger.send(holder, Release(job.name, shard, epoch, UNLESS_BEGUN), now)]
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""

@@ -20,6 +20,7 @@ from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.leases import Leases
+from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
 from meshd.scheduler.jobs.coordinator.split import (
     CHILD_MESSAGE_NS,
     CHILD_SHARDS_MAX,
@@ -297,6 +298,8 @@ class Splitter:
             return effects
         for outcome in report.outcomes:
             shard = child.shards[outcome.shard] if outcome.shard < len(child.shards) else -1
+            if outcome.output is not None and not _holds(job, child, shard):
+                _adopt_result(job, child, shard)
             if _holds(job, child, shard) and job.shards[shard].phase is Phase.HELD:
                 effects += self._on_outcome(job, child, shard, outcome, now)
         child.received += len(report.outcomes)
@@ -371,6 +374,18 @@ def _holds(job: ActiveJob, child: ChildJob, shard: int) -> bool:
     """Return whether a child's lease on one of its parent's rows is still valid (fencing)."""
     epoch = child.epochs.get(shard)
     return epoch is not None and (row := job.shards[shard]).epoch == epoch and row.phase not in IDLE
+
+
+def _adopt_result(job: ActiveJob, child: ChildJob, shard: int) -> None:
+    """Give a row back to a child whose host was taken for lost, if its result is the first."""
+    if shard not in child.epochs or not job.allows(JobEvent.LEASE_GRANTED):
+        return
+    if job.shards[shard].phase in (Phase.OFFERED, Phase.HELD):
+        job.requeue(shard)
+    if shard in job.waiting:
+        job.lease(shard, child.host)
+        job.put(shard, job.shards[shard].to(Phase.HELD))
+        child.epochs[shard] = job.shards[shard].epoch
 
 
 def _next_child(job: ActiveJob, now: Instant) -> tuple[list[int], bytes]:

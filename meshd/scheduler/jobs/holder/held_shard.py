@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -30,6 +30,8 @@ Lease = tuple[JobId, int, int]
 MEGABYTE = 1 << 20
 """Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
 
+EPOCHS_BACK_MAX = 4
+"""Number of epochs before that of an offer in which a node looks for a run of the same shard."""
 
 WITHHELD_MAX = 8
 """Number of a shard's latest log chunks that are kept while its coordinator is out of contact."""
@@ -152,6 +154,11 @@ class HeldShard:
         return self.offer.options is not None and self.offer.options.recall is not None
 
     @property
+    def has_progress(self) -> bool:
+        """Whether the shard is running or has a result, so that dropping it would lose work."""
+        return self.finished.code == "ok" if self.finished else self.state is RunState.RUNNING
+
+    @property
     def awaits_input(self) -> bool:
         """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
         return self.state is RunState.FETCHING and self.offer.waits_ns is not None
@@ -226,6 +233,23 @@ class HeldShard:
             passed_files=passed or UNSET,
             cores=offer.limits.slots if offer.limits.slots > 1 else UNSET,
         )
+
+
+def adoption_for(held: Mapping[Lease, HeldShard], scheduler: NodeId, offer: Offer) -> Adopt | None:
+    """Return the adoption that an offer amounts to if the same run is held already, or None.
+
+    A coordinator that has taken a node for lost may offer it the same shard under a new epoch.
+    """
+    if offer.waits_ns is not None or (offer.options and offer.options.piped):
+        return None
+    for epoch in range(max(0, offer.epoch - EPOCHS_BACK_MAX), offer.epoch):
+        shard = held.get((offer.job, offer.shard, epoch))
+        if shard is None or shard.scheduler != scheduler or shard.awaits_input or shard.is_recall:
+            continue
+        is_sound = shard.finished is None or shard.finished.code == "ok"
+        if is_sound and shard.inputs_digest == inputs_digest(offer.inputs, offer.passed):
+            return Adopt(offer.job, offer.shard, offer.epoch, epoch, offer.guardians)
+    return None
 
 
 def _inputs_of(message: Offer | InputsReady, home: NodeId) -> list[tuple[Cid, NodeId]]:

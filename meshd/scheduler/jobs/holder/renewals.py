@@ -97,7 +97,9 @@ class Renewals:
                 is_overdue = is_leader and shard.since <= ended_by
                 is_in_gap = gap_ends.get(node) is not None
                 if shard.finished and is_overdue and shard.repeats_report(is_in_gap=is_in_gap):
-                    messages.append((node, shard.finished))
+                    # A new leader that has placed the shard again adopts only a result.
+                    told = (*others, node) if shard.lost else (node,)
+                    messages += [(each, shard.finished) for each in told if each not in silent]
                 else:
                     leases.setdefault(node, []).append(Leased(*lease, shard.awaits_input))
         self._unreached = set()

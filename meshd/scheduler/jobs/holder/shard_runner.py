@@ -41,6 +41,7 @@ from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
 from meshd.scheduler.jobs.holder.held_shard import RunState as RunState
 from meshd.scheduler.jobs.holder.held_shard import (
+    adoption_for,
     declared_size,
     is_piped,
     is_powered_too_late,
@@ -50,7 +51,7 @@ from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_r
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.recalls import Recalls
-from meshd.scheduler.jobs.holder.renewals import Renewals, renewal_ns
+from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals, renewal_ns
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
@@ -68,6 +69,7 @@ from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
     PREEMPTED,
+    UNLESS_BEGUN,
     Accept,
     Adopt,
     Bid,
@@ -82,7 +84,6 @@ from protocols.job import (
     Offer,
     Probe,
     Release,
-    inputs_digest,
 )
 from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
 from protocols.packet_labels import PacketLabel
@@ -98,9 +99,6 @@ RELEASED_TRIPS = 4
 
 They are the report, the request for the output, the output, and the release.
 """
-
-EPOCHS_BACK_MAX = 4
-"""Number of epochs before that of an offer in which a node looks for a run of the same shard."""
 
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
@@ -259,7 +257,7 @@ class ShardRunner:
             return [self._messenger.send(scheduler, Accept(*lease), now)]
         if offer.options and offer.options.recall:
             return self._on_recall(scheduler, offer, now)
-        if adoption := self._adoption_for(scheduler, offer, now):
+        if adoption := adoption_for(self.held, scheduler, offer):
             return self._on_adopt(scheduler, adoption, now)
         expected_ns = expected_run_ns(offer)
         declared = declared_size(offer)
@@ -315,21 +313,6 @@ class ShardRunner:
         self.renewals.due_by(now + renewal_ns(offer))
         return shard
 
-    def _adoption_for(self, scheduler: NodeId, offer: Offer, now: Instant) -> Adopt | None:
-        """Return the adoption that an offer amounts to if the same run is here already, or None.
-
-        A coordinator behind a gap repeats an offer under a new epoch if it has heard no answer.
-        """
-        for epoch in range(max(0, offer.epoch - EPOCHS_BACK_MAX), offer.epoch):
-            shard = self.held.get((offer.job, offer.shard, epoch))
-            if shard is None or shard.scheduler != scheduler or offer.waits_ns is not None:
-                continue
-            is_sound = shard.finished is None or shard.finished.code == "ok"
-            is_same = shard.inputs_digest == inputs_digest(offer.inputs, offer.passed)
-            if is_sound and is_same and self._gaps and self._gaps.is_intermittent(scheduler, now):
-                return Adopt(offer.job, offer.shard, offer.epoch, epoch, offer.guardians)
-        return None
-
     def _image_refusal(self, offer: Offer) -> str:
         """Return the code with which to decline an image that this node cannot run, or ""."""
         image = offer.options and offer.options.image
@@ -380,6 +363,8 @@ class ShardRunner:
             return []
         if code == "unknown-job" and scheduler != shard.scheduler:
             return []  # That node is no longer a guardian of the job.
+        if code == UNLESS_BEGUN and shard.has_progress:
+            return []
         ended = [lease]
         if code in JOB_END_CODES:
             ended += [
@@ -417,7 +402,9 @@ class ShardRunner:
         for shard in self.held.values():
             if shard.offer.job == message.job and shard.is_led_by(source):
                 shard.offer = replace(shard.offer, guardians=message.guardians)
-                shard.lost |= isinstance(message, NotLeader) and source == shard.scheduler
+                if isinstance(message, NotLeader) and source == shard.scheduler and not shard.lost:
+                    shard.lost = True
+                    self.renewals.due_by(now + RENEWAL_GAP_MIN_NS)  # The claim window is running.
         return []
 
     def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
@@ -457,14 +444,14 @@ class ShardRunner:
         """Fail every shard that is still waiting for a blob that could not be fetched.
 
         A shard whose coordinator has only missed its passes fetches the blob again instead. One
-        that has lost its leader is dropped, so that the next leader counts no failure.
+        that has lost its leader is dropped, so that no leader adopts it and counts a failure.
         """
         effects: list[Effect] = []
         for shard in self._blobs.awaiting(cid):
             is_cut_off = shard.lost and code == "fetch-timeout"
             if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
                 effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
-            elif shard.lost and shard.offer.guardians:
+            elif is_cut_off or (shard.lost and shard.offer.guardians):
                 effects += self._drop(shard.lease, now)
             elif shard.state is RunState.FETCHING:
                 effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
