@@ -29,10 +29,10 @@ def test_a_program_starts_once_although_its_lease_expires(tmp_path, released):
         until(starts.exists, WITHIN_S)
         os.kill(mesh.facts["worker"]["pid"], signal.SIGSTOP)
         try:
-            until(lambda: ground.job(job)["replaced"], 120)
+            until(lambda: ground.job(job)["replaced"], WITHIN_S)
         finally:
             os.kill(mesh.facts["worker"]["pid"], signal.SIGCONT)
-        until(lambda: mesh.logs().count("what=held") > 1, 120)
+        until(lambda: ground.job(job)["counts"]["held"], WITHIN_S)
         gate.touch()
         until(lambda: ground.job(job)["status"] == "completed", WITHIN_S)
     assert starts.read_text() == "start\n"

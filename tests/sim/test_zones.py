@@ -88,6 +88,19 @@ def test_a_split_job_survives_the_loss_of_any_node(small_children: None, victim:
 
 
 @pytest.mark.extended
+def test_the_results_of_a_child_count_although_its_host_was_taken_for_dead() -> None:
+    world, names = mesh(ONE_RING, idle={*range(14)} - {7})
+    job = submit_job(world, Submit(source=names[0], sink=names[0], shards=2, estimate_s=40.0))
+    run_until(world, lambda: world.node(names[7]).scheduler.runner.held)
+    world.run_for(30 * SECOND)
+    (host,) = hosts_of(world)
+    world.node(names[0]).scheduler.coordinator.on_verdict(world.host(host).id, "gone", world.now)
+    assert world.job(job).count(Phase.HELD) == 0
+    world.run_for(20 * SECOND)
+    assert status(world, job) == "completed"
+
+
+@pytest.mark.extended
 def test_cancelling_stops_all_children_and_a_retry_runs_the_rest(small_children: None) -> None:
     world, names = mesh(ONE_RING)
     job = submit(world, names[0], names[0])
