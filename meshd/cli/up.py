@@ -286,7 +286,11 @@ def _start(
     _check_new_addresses(flags["listen"] or (), folder)
     check_space(folder)  # Check before forking: a detached daemon cannot log to a full disk.
     if new_store:
+        from meshd.cli.backup import warn_of_lost_revocations
+
         _renew_store(folder)
+        if config.trust:
+            warn_of_lost_revocations("the store is new")
     remembered = describe_remembered(folder, config, flags)
 
     def started(facts: Mapping[str, Any]) -> None:

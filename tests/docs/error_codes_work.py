@@ -112,14 +112,16 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "not-leading": (
             "Another node coordinates the job. A cancellation is forwarded to it, so this means "
             "that it has not confirmed one, or runs release 0.4.0.",
-            "Repeat the request on the node that the message names.",
+            "Repeat the request on the node that the message names. If that node has lost the job, "
+            "submit it again under a new id.",
         ),
         "not-finished": (
             "The job has not completed, so its results are not available yet.",
             "Wait for it with `meshd job watch`.",
         ),
         "results-evicted": (
-            "The results were removed, or the sink was full and deleted those of its oldest jobs.",
+            "The results were removed or lost with the sink's disk, or the sink was full and "
+            "deleted those of its oldest jobs.",
             "Run the job again under a new id, and save its results sooner.",
         ),
         "result-elsewhere": (

@@ -62,6 +62,7 @@ from meshd.host.backup.manifest import (
     damaged_backup,
     read_manifest,
 )
+from meshd.host.backup.revocations import keep_revocations
 from meshd.host.backup.row_damage import check_store
 from meshd.host.config import FILE, read_settings
 from meshd.node.restore import Restoration, declare_restored
@@ -79,6 +80,8 @@ class RestoredHome:
     """The folder with the files that the home had before, or None if it had none."""
     kept: list[str]
     """The user's entries that were not restored, because the home still has them."""
+    revocation_doubt: str
+    """The reason why revocations since the backup may be lost, or "" if the home's were kept."""
 
 
 def verify_backup(folder: Path, on_progress: OnProgress) -> CheckedBackup:
@@ -123,11 +126,16 @@ def restore_home(
                 _stage(folder, manifest, copier)
                 backup = CheckedBackup(manifest, check_store(staging / STORE).set_aside)
                 _move_settings(staging, manifest.homes, home)
-                kept = [] if _is_another_node(home, manifest.node) else _keep_newer(home, staging)
+                is_other = _is_another_node(home, manifest.node)
+                kept = [] if is_other else _keep_newer(home, staging)
                 restoration = _declare(staging, now, manifest.made_at)
+                doubt = keep_revocations(home, staging)
+                if is_other:
+                    doubt = f"{home} was another node's home"
                 copier.sync()
                 with handling_stop_signals(signal.SIG_IGN):
-                    return RestoredHome(backup, restoration, _install(staging, home, kept), kept)
+                    replaced = _install(staging, home, kept)
+                return RestoredHome(backup, restoration, replaced, kept, doubt)
             finally:
                 shutil.rmtree(staging, ignore_errors=True)
 

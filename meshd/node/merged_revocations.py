@@ -1,0 +1,41 @@
+"""Merges the revocations of several stores, so that a restore undoes none of them.
+
+Revocations form a grow-only set, so the merge is a union. The node verifies the signed ones again
+at its start, and enforces only those of operators that it trusts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import msgpack
+
+from meshd.core.roster import StatementEntry, decode_entry
+from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW, listed_rows
+from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
+from protocols.record import Record
+
+
+def merge_revocations(rows: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
+    """Return the rows that hold every revocation among the valid rows of several stores.
+
+    Of two versions of one statement, the one that gossip prefers is kept. A later revocation list
+    may lack entries of an earlier one, so the entries of all lists get rows of their own.
+    """
+    merged: dict[str, bytes] = {}
+    latest: dict[str, StatementEntry] = {}
+    for key, value in rows:
+        if key.startswith(REVOKED_ROW):
+            merged[key] = value
+        if not key.startswith(SAVED_ROW):
+            continue
+        entry = decode_entry(msgpack.decode(value, type=Record))
+        body = entry.statement.body
+        if not isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
+            continue
+        if isinstance(body, Revocations):
+            merged.update(listed_rows(entry.statement.author, body))
+        if key not in latest or entry.replaces(latest[key]):
+            latest[key] = entry
+            merged[key] = value
+    return merged
