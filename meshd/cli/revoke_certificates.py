@@ -31,7 +31,7 @@ _LATER_LIST = re.compile(r"already has list (\d+)")
 
 @dataclass(frozen=True, slots=True)
 class _MeshView:
-    """What a daemon knows of one operator's certificates."""
+    """A daemon's knowledge of one operator's certificates."""
 
     known: KnownRevocations
     certificates: list[dict[str, Any]]

@@ -79,10 +79,16 @@ def test_an_old_node_enforces_the_latest_list_and_relays_the_final_statements(
         assert mesh.connect("far", "old").code == 0
         mesh.expect("far", b, c, d)
 
-        assert meshd("down", home=tmp_path / "near").code == 0
+        # After a rollback and a second upgrade, only its own disk can inform the node.
+        for name in ("near", "old"):
+            assert meshd("down", home=tmp_path / name).code == 0
+        del mesh.facts["old"]
         mesh.launch("far", released=True)
         mesh.expect("far", d)
         mesh.launch("far")
+        mesh.expect("far", b, c, d)
+        mesh.launch("old", released=True)
+        assert mesh.connect("far", "old").code == 0
         mesh.revoke("b", "acme", via="far")
         mesh.expect("old", b, c, d)
         assert "bad-record" not in mesh.logs() and "row-set-aside" not in mesh.logs()

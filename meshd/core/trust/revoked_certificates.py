@@ -33,7 +33,7 @@ class RevokedSerial(NamedTuple):
 
 
 class KnownRevocations(NamedTuple):
-    """What one node knows of an operator's revocations, which the operator merges with its own."""
+    """The revocations that one node knows, which their operator merges with its own."""
 
     entries: frozenset[RevokedSerial] = frozenset()
     sequence: int = 0
@@ -41,7 +41,7 @@ class KnownRevocations(NamedTuple):
 
 
 NOTHING_KNOWN = KnownRevocations()
-"""What an operator knows of the mesh's revocations without asking a node."""
+"""The empty set of revocations, for an operator that cannot ask a node."""
 
 
 def entries_of(body: Revocations | CertificateRevocation) -> list[RevokedSerial]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from meshd.core import HeldVersion
+from meshd.core import HeldVersion, RecordsLoaded
 from meshd.core.trust.certificates import seal
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.trust import SkyAuthority
@@ -22,7 +22,7 @@ from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.sky import sky_from_parts
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from meshd.routing.retirements import retirements_in
-from protocols.certificate import SignedCertificate, decode_certificate
+from protocols.certificate import CertificateRevocation, SignedCertificate, decode_certificate
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.sky import VERSION_BYTES_MAX, ListedVersion, SkyManifest
@@ -32,6 +32,7 @@ from sim.invariants.leftovers import owner_counts
 from sim.world import World, WorldOptions
 from tests.network.sky.sky_worlds import numbers, publish, revoke, signed, stored
 from tests.orbits.sky.sample_versions import OSLO, orbit
+from tests.sim.operator_statements import operator_says
 from tests.sim.sample_worlds import cabled
 
 POLICY = TrustPolicy((Operator("one", "", ("ONE *", "Oslo")), Operator("two", "", ("[a-z]*",))))
@@ -82,13 +83,19 @@ def test_versions_outlive_their_authors_certificate_and_still_reach_a_late_node(
     assert numbers(world, "b") == numbers(world, "c") == [1]
 
 
-def test_a_revoked_authors_versions_go_on_every_node_and_stay_away() -> None:
+@pytest.mark.parametrize("form", ["list", "statement"])
+def test_a_revoked_authors_versions_go_on_every_node_and_stay_away(form: str) -> None:
     world = closed("ab", "bc", "cd")
     publish(world, "a", stored(world, "a", 1))
     world.run_for(5 * SECOND)
     world.destroy("a")
     world.kill("d")
-    revoke(world, "b", 1)
+    if form == "list":
+        revoke(world, "b", 1)
+    else:
+        record = operator_says(world, CertificateRevocation(world.host("a").id, 1))
+        world.inject(world.host("b"), RecordsLoaded((record,)))
+        world.run_for(5 * SECOND)
     world.kill("c")
     world.start("c", "d")
     world.run_for(MINUTE)

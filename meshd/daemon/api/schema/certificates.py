@@ -58,7 +58,7 @@ class OperatorRevocations(msgspec.Struct):
     serials: list[int]
     """Serial number of each revoked certificate."""
     holders: list[int]
-    """For each serial number, a hash of its node's id; 0 if it is revoked for every node."""
+    """Hash of the node id of each serial number; 0 if the number is revoked for every node."""
 
 
 class CertificateList(msgspec.Struct):
