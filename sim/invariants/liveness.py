@@ -327,7 +327,7 @@ def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
 
 
 def _await_neighbourhoods(simulator: Simulator, reached: Counter[str]) -> None:
-    """Check a lattice. No digest repairs its gossip, so a dropped frame needs the next renewal."""
+    """Check a lattice. No digest repairs its gossip, so a dropped frame may need a renewal."""
     graph = _links(simulator, living_hosts(simulator))
     try:
         _neighbourhoods(simulator, graph, reached)

@@ -3,5 +3,5 @@
 `Gossip` verifies, stores (`table.py`) and spreads the newest statement of each author and kind. New
 statements are pushed or announced to each neighbour (`peer.py`), and announced ones are pulled
 (`want_list.py`). `anti_entropy.py` compares digests with neighbours to repair any remaining
-differences.
+differences, and `reannouncements.py` repairs the updates that a lattice leaves out of digests.
 """

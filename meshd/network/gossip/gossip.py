@@ -42,6 +42,7 @@ from meshd.network.gossip.digest_schedule import DigestSchedule
 from meshd.network.gossip.link_state_pacing import LinkStatePacing
 from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
 from meshd.network.gossip.pending_statements import REFUSED_NS, PendingStatement, PendingStatements
+from meshd.network.gossip.reannouncements import Reannouncements, half_life_at
 from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
 from meshd.network.gossip.sky_manifests import SkyManifests, merged
@@ -190,6 +191,7 @@ class Gossip:
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
         self._digests = DigestSchedule(self._table, self._peers, rng)
+        self._updates = Reannouncements(self._table, self._peers, self._may_have)
         self._renew_at: Instant | None = None
         """A lower bound on the time at which one of this node's statements must be renewed."""
         self._schedules: dict[NodeId, int] = {}
@@ -320,8 +322,9 @@ class Gossip:
         return earliest
 
     def _round_at(self) -> Instant | None:
-        """Return the time of the next round that has a digest, a renewal or an expiry."""
-        return self._digests.round_at(self._renew_at, self._table.earliest_expiry)
+        """Return the time of the next round that has a digest or any other chore."""
+        expiry = self._table.earliest_expiry
+        return self._digests.round_at(self._renew_at, expiry, self._updates.due_at)
 
     def _wake(self, now: Instant) -> list[Effect]:
         due = self._saved.take_due(now)
@@ -332,6 +335,7 @@ class Gossip:
         if any(at is not None and at <= now for at in (self._round_at(), self._renew_at)):
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
+            effects += self._updates.hold_round(now)
             chosen = self._digests.hold_round(now)
         for peer in self._digests.check(now) or chosen:
             effects += self._anti_entropy.digest(peer)
@@ -435,10 +439,10 @@ class Gossip:
     def _renew(self, now: Instant) -> list[Effect]:
         """Republish this node's statements that have passed half their time to live."""
         entries = self._renewable()
-        due = [entry for entry in entries if _half_life_at(entry) <= now]
+        due = [entry for entry in entries if half_life_at(entry) <= now]
         effects = [effect for entry in due for effect in self._publish_again(entry, now)]
         entries = self._renewable() if due else entries
-        self._renew_at = min(map(_half_life_at, entries), default=None)
+        self._renew_at = min(map(half_life_at, entries), default=None)
         return effects
 
     def _renewable(self) -> list[StatementEntry]:
@@ -674,11 +678,13 @@ class Gossip:
         is_beacon = isinstance(body, Beacon)
         # An announcement carries only the number, so nobody would ask for the winner of a conflict.
         is_rival = not is_beacon and self._table.sequence(entry.tag) == entry.statement.sequence
+        if self._scope.is_local:
+            self._updates.before_store(entry, now)
         self._table.put(entry)
         if not isinstance(body, self._scope.kinds):
             self._digests.on_change(now)
         if author == self._me and not isinstance(body, Beacon | HealthReport):
-            self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
+            self._renew_at = min(half_life_at(entry), self._renew_at or half_life_at(entry))
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
         if give := isinstance(body, self._scope.kinds) or author == self._me or is_rival:
@@ -782,7 +788,3 @@ class Gossip:
             if (entry := self._table.get(tag)) and self._may_have(node, entry):
                 peer.queue(tag, now, give=True)
         return peer.flush(self._table, now)
-
-
-def _half_life_at(entry: StatementEntry) -> Instant:
-    return entry.statement.issued_at + entry.statement.ttl_ns // 2
