@@ -539,9 +539,13 @@ class _Run:
             self.scope = trio.CancelScope(
                 deadline=min(deadline, stderr_due if is_quiet else trio.current_time() + _CHECK_S)
             )
+            finished: ShardFinished | None
             with self.scope:
                 finished = await worker.receive()
             if self.scope.cancelled_caught:
+                # A turn of a busy event loop outlasts the wait, which then ends before it reads.
+                finished = None if self.stopped else await worker.poll()
+            if finished is None:
                 if shard.speed < 1 and not self.stopped:
                     await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
             elif finished.code == LISTENING:

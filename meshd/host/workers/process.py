@@ -18,6 +18,7 @@ from typing import BinaryIO
 
 import psutil
 import trio
+from trio.lowlevel import FdStream
 
 import meshd
 from meshd.base.watchdog import Watchdog
@@ -47,6 +48,9 @@ from protocols.errors import MeshError
 
 STALL_S = 30.0
 """Time for which a starting worker may use no CPU time before its start counts as failed."""
+
+_READ_BYTES = 65_536
+"""Size of one read from a worker, which is the usual capacity of a pipe."""
 
 _GRACE_S = 2.0
 """Time to wait for a worker to exit by itself after one of its pipes has closed."""
@@ -195,6 +199,20 @@ class WorkerProcess:
         assert self._process is not None and self._process.stdout is not None
         while (answer := take_answer(self._received)) is None:
             data = await self._process.stdout.receive_some()
+            if not data:
+                raise await self._exit_error()
+            self._received += data
+        self._broker.allow()
+        return answer
+
+    async def poll(self) -> ShardFinished | None:
+        """Return a reply that has already arrived, or None. This can fail as `receive` does."""
+        assert self._process is not None and isinstance(self._process.stdout, FdStream)
+        while (answer := take_answer(self._received)) is None:
+            try:
+                data = os.read(self._process.stdout.fileno(), _READ_BYTES)
+            except BlockingIOError:
+                return None
             if not data:
                 raise await self._exit_error()
             self._received += data
