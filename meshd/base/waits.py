@@ -52,6 +52,10 @@ class Pace:
         """Return the mission time that leaves software at least `wait_ns` of real time."""
         return wait_ns * self.factor
 
+    def slowed(self, multiplier: int) -> Pace:
+        """Return the pace whose waits are `multiplier` times as long."""
+        return Pace(self.factor * multiplier)
+
     def real_ns(self, mission_ns: Duration) -> Duration:
         """Return the real time in which some mission time passes: the inverse of `stretch`."""
         return mission_ns // self.factor

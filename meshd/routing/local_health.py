@@ -52,7 +52,7 @@ LATE_STEP_NS = 50 * MILLISECOND
 """Sustained lateness of timers, in real time, for each unit of the local health multiplier."""
 
 LATE_TIMERS = 3
-"""Number of timers in a row that must be late. A pause or a step of the clock delays only one."""
+"""Number of the last `WAKES` timers that must be late. A pause or a clock step delays only one."""
 
 MULTIPLIER_MAX = 32
 """Largest factor by which an overloaded node stretches its timeouts."""
@@ -62,6 +62,9 @@ HALF_LIFE_NS = 20 * SECOND
 
 Backing off relieves the node, so a multiplier that fell at once would bring the overload back.
 """
+
+ALLOWANCE_NS = 10 * SECOND
+"""Real time that each further unit of the multiplier adds to a long timeout or a lifetime."""
 
 
 class LocalHealth:
@@ -85,7 +88,9 @@ class LocalHealth:
 
         It must not stretch an interval on which another node relies, as that node may be healthy.
         """
-        self._late_steps: deque[int] = deque(maxlen=LATE_TIMERS)
+        self.allowance_ns: Duration = 0
+        """Time that overload adds to waits which are too long to be multiplied."""
+        self._late_steps: deque[int] = deque(maxlen=WAKES)
         self._confirmed_at: Instant = 0
         self._late_ns: Duration = 0
         self._answered_ns: Duration = 0
@@ -109,16 +114,19 @@ class LocalHealth:
             self._update_multiplier(now - due_at, now)
 
     def _update_multiplier(self, late_ns: Duration, now: Instant) -> None:
-        """Raise the multiplier to the least lateness of the latest timers, or let it decay."""
+        """Raise the multiplier to the lateness that several recent timers had, or let it decay."""
         steps = self._late_steps
         steps.append(self._clock_pace.real_ns(late_ns) // LATE_STEP_NS)
-        if steps[-1] < 1:
+        needed = 1
+        if steps[-1] > 0 and len(steps) >= LATE_TIMERS:
+            needed = min(max(1, sorted(steps)[-LATE_TIMERS]), MULTIPLIER_MAX)
+        elif max(steps) <= 0:
             steps.clear()
-        needed = min(*steps, MULTIPLIER_MAX) if len(steps) == LATE_TIMERS else 1
         halvings = self._clock_pace.real_ns(max(0, now - self._confirmed_at)) // HALF_LIFE_NS
         if halvings or needed >= self.multiplier:
             self.multiplier = max(needed, self.multiplier >> halvings)
-            self.pace = Pace(self._clock_pace.factor * self.multiplier)
+            self.pace = self._clock_pace.slowed(self.multiplier)
+            self.allowance_ns = self._clock_pace.stretch(ALLOWANCE_NS) * (self.multiplier - 1)
             self._confirmed_at = now
 
     def on_late_timer(self, late_ns: Duration) -> None:
@@ -144,6 +152,11 @@ class LocalHealth:
 
     def _update_slack(self) -> None:
         self.slack_ns = max(TURNS * self._late_ns, HOPS * self._answered_ns)
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether this node should leave out optional work."""
+        return self.multiplier > 1
 
     @property
     def near_ns(self) -> Duration:

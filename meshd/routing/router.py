@@ -216,7 +216,7 @@ class Router(ABC):
 
         A daemon empties the set, and extends the plan if that may help.
         """
-        self.local_health = LocalHealth()
+        self.local_health = LocalHealth(pace)
         self.liveness: bytes | None = None
         """The bitmap of living satellites from the latest `LivenessHinted`, if there was one."""
 

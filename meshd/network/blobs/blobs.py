@@ -488,12 +488,14 @@ class Blobs:
         """Give up a source, unless it is the first timeout at one that a pass may have hidden.
 
         The plan claims a missing link until its ends report it, or for as long as a clock is wrong.
-        A fetch also gets more time for pieces that it requested before its route proved to be thin.
+        A fetch also gets more time for pieces that it requested before its route proved to be thin,
+        and while this node is overloaded.
         """
         is_queued = fetch.cid not in self._queues.pushes
         if is_queued and not fetch.is_extended:
             pass_ns = PASS_TOLERANCE_NS if self._router.awaits_pass(fetch.source, now) else 0
-            if extra_ns := max(pass_ns, self._sources[fetch.source].oversized_ns()):
+            overload_ns = self._router.local_health.allowance_ns
+            if extra_ns := max(pass_ns, overload_ns, self._sources[fetch.source].oversized_ns()):
                 fetch.is_extended = True
                 fetch.until = now + extra_ns
                 return self._requests.retry_late(fetch, now)

@@ -82,6 +82,8 @@ class _Watch:
     """One-way delay: first from the handshake, then the minimum of recent heartbeat samples."""
     queue_ns: Duration
     """Longest time that a heartbeat and its reply may wait behind other frames."""
+    multiplier: int = 1
+    """Factor by which overload stretches the heartbeats. It never falls during a silence."""
     is_probed: bool = False
     """Whether a heartbeat has become due since the latest frame."""
     probe_at: Instant = 0
@@ -96,7 +98,8 @@ class FailureDetector:
 
     Timeouts adapt to local health, as in Lifeguard. If this node's timer fires late, the node was
     suspended or is overloaded: it does not count that time as silence, and extends the timeouts of
-    all links for a while. Timeouts also grow with the recent response times of neighbours. A
+    all links for a while. Timeouts also grow with the recent response times of neighbours. Under
+    lasting overload, heartbeats become rarer too: a healthy neighbour then sends its own. A
     heartbeat interval (`beat_ns`) of 0 disables detection.
     """
 
@@ -145,6 +148,9 @@ class FailureDetector:
             if watch.is_probed:
                 watch.is_probed = False
                 self._liveness.on_heard(link)
+            if watch.multiplier > self._local_health.multiplier and self._deadline is not None:
+                watch.multiplier = self._local_health.multiplier
+                self._deadline = min(self._deadline, self._next_at(link))
 
     def postpone(self, now: Instant) -> None:
         """Move the timer back after a received heartbeat, so that it does not fire in vain.
@@ -155,9 +161,12 @@ class FailureDetector:
             self._deadline = max(self._deadline, min(map(self._next_at, self._watches)))
 
     def on_heartbeat_reply(self, link: LinkId, sent_at: Instant, now: Instant) -> None:
-        """Take a delay sample from the reply to a heartbeat that was sent at `sent_at`."""
+        """Take a delay sample from the reply to a heartbeat that was sent at `sent_at`.
+
+        An overloaded node would measure its own queue, and gossip each change of it to all nodes.
+        """
         watch = self._watches.get(link)
-        if watch is not None:
+        if watch is not None and self._local_health.multiplier == 1:
             watch.delays.append(max(0, now - sent_at) // 2)
             watch.delay_ns = min(watch.delays)
 
@@ -203,6 +212,8 @@ class FailureDetector:
         heartbeats: list[LinkId] = []
         silent: list[LinkId] = []
         for link, watch in self._watches.items():
+            if watch.multiplier < self._local_health.multiplier:
+                watch.multiplier = self._local_health.multiplier
             if self._next_at(link) > now:
                 continue
             watch.is_probed = True
@@ -231,9 +242,10 @@ class FailureDetector:
         watch = self._watches[link]
         round_ns = 2 * watch.delay_ns + watch.queue_ns
         slack_ns = max(self._slack_ns, self._local_health.near_ns)
-        patience_ns = 2 * self._heartbeat_ns + round_ns + slack_ns - watch.quiet_ns
+        quiet_ns = watch.multiplier * watch.quiet_ns
+        patience_ns = 2 * watch.multiplier * self._heartbeat_ns + round_ns + slack_ns - quiet_ns
         waited_ns = self._liveness.unanswered(link) * patience_ns // HEARTBEATS
-        return watch.heard_at + watch.quiet_ns + waited_ns
+        return watch.heard_at + quiet_ns + waited_ns
 
     def _set_deadline(self) -> None:
         self._deadline = min(map(self._next_at, self._watches), default=None)

@@ -120,7 +120,7 @@ class FlowControl:
         """
         packet = custody.packet
         tries = custody.tries + 1 if custody.sent_to == node else 1
-        pace = self._router.pace
+        pace = self._router.local_health.pace
         wake_at = due_at + pace.stretch(ACK_MARGIN_NS) * tries
         patience_ns = LATENESS_FACTOR * link.late_ns * tries
         if due_at + patience_ns > wake_at:
@@ -147,6 +147,7 @@ class FlowControl:
         """Learn from the round trip of a packet that has just left custody."""
         packet = custody.packet
         link = self._custody.link(node)
+        link.pace = self._router.local_health.pace  # A busy processor is not a thin link.
         late_ns = now - custody.due_at
         link.late_ns = max(late_ns, link.late_ns * 7 // 8)
         lane = link.lanes[packet.priority]
@@ -176,7 +177,8 @@ class FlowControl:
             return sending_ns and min(sent_by, expiry(custody.packet))
         since = max(lane.answered[1], custody.sent_at) if others_ns else lane.answered[1]
         next_at = since + 2 * others_ns + round(frame_bytes(custody.packet) * lane.byte_ns)
-        return min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
+        margin_ns = self._router.local_health.pace.stretch(ACK_MARGIN_NS)
+        return min(next_at + margin_ns, expiry(custody.packet))
 
 
 def _slack_ns(packet: Packet, hop: NextHop, now: Instant) -> Duration:

@@ -8,6 +8,7 @@ a packet goes next, and `_receive` decides whether to accept one.
 
 from __future__ import annotations
 
+import dataclasses
 from collections import OrderedDict
 from collections.abc import Mapping
 from itertools import pairwise
@@ -122,6 +123,12 @@ change that the nodes behind it know about. It would circle until its hop limit,
 for `LINK_NEWS_NS`. Backtracking several hops in a row counts as one turn.
 """
 
+RETRIED_PORTS = ("job", "blob", "guard")
+"""The ports whose payloads live longer while this node is overloaded.
+
+No user chose their lifetimes, and each one that expires costs a loss report and a retry.
+"""
+
 
 def _is_answer(offer: PayloadOffered) -> bool:
     """Return whether a payload is an automatic reply: a loss report, a pong or a letter receipt.
@@ -191,6 +198,9 @@ class Forwarder:
         if type(event) is MessageReceived:
             effects = self._on_message(event, now)
         elif type(event) is PayloadOffered:
+            extra_ns = self._router.local_health.allowance_ns
+            if extra_ns and event.port in RETRIED_PORTS:
+                event = dataclasses.replace(event, lifetime_ns=event.lifetime_ns + extra_ns)
             held_count = len(self._custody.packets)
             leaving = [event] if self._draining else self._batcher.add(event, held_count, now)
             effects = self._offer_all(leaving, now) if leaving else []

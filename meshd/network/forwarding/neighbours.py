@@ -306,7 +306,7 @@ class Neighbours(DeadlineReporter):
         for probe in self._rates.by_link.values():
             others.append(probe.due_at)
         times += [at for at in others if at is not None]
-        handshake_ns = self._router.pace.stretch(HANDSHAKE_NS)
+        handshake_ns = self._router.local_health.pace.stretch(HANDSHAKE_NS)
         for link in links:
             # The light time is costly to compute, and can only postpone a handshake's deadline.
             if not link.ready and (not times or link.opened_at + handshake_ns < min(times)):
@@ -315,7 +315,7 @@ class Neighbours(DeadlineReporter):
 
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._passes.light_allowance_ns(link.node, link.opened_at)
-        return link.opened_at + self._router.pace.stretch(HANDSHAKE_NS) + light_ns
+        return link.opened_at + self._router.local_health.pace.stretch(HANDSHAKE_NS) + light_ns
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
         node = event.node
@@ -599,8 +599,9 @@ class Neighbours(DeadlineReporter):
         return contact.begin <= since and not self._passes.is_pass(node, now)
 
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
-        timeout_ns = dial_timeout_ns(self._router.pace) + self._passes.light_allowance_ns(node, now)
-        until = self._opening.pop(node, now + timeout_ns)
+        pace = self._router.local_health.pace  # It may have fallen since the dial began.
+        timeout_ns = dial_timeout_ns(pace) + self._passes.light_allowance_ns(node, now)
+        until = min(self._opening.pop(node, now + timeout_ns), now + timeout_ns)
         # Measure the backoff from the start of the dial: one that timed out has already waited.
         self._backoff.failed(
             node, until - timeout_ns, excluded=bool(self._trust.distrust_reason(node))
@@ -670,7 +671,7 @@ class Neighbours(DeadlineReporter):
         linked = {neighbour.node for neighbour in self._links.values()}
         self._backoff.retain(required)
         self._roles.retain(required.keys() - linked)
-        patience_ns = self._router.pace.stretch(NOT_DIALLED_NS)
+        patience_ns = self._router.local_health.pace.stretch(NOT_DIALLED_NS)
         for node, addresses in required.items():
             if node in linked or node in self._opening:
                 continue
@@ -683,7 +684,8 @@ class Neighbours(DeadlineReporter):
                     LinkLost(None, node, not self._is_due(node, now, now), "not-dialled")
                 )
             if not self._backoff.is_waiting(node, now):
-                self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
+                timeout_ns = dial_timeout_ns(self._router.local_health.pace)
+                self._opening[node] = now + timeout_ns + light_ns
                 self._note_purpose(node, now)
                 effects.append(OpenLink(node, addresses))
         self._roles.drop_ended_waits(now)

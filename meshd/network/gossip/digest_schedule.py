@@ -12,6 +12,7 @@ from random import Random
 
 from meshd.network.gossip.peer import ADDED_NS, GossipPeer
 from meshd.network.gossip.table import StatementTable
+from meshd.routing.local_health import LocalHealth
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant, NodeId
 
 ANTI_ENTROPY_NS = 10 * SECOND
@@ -38,11 +39,18 @@ class DigestSchedule:
         table: The node's statements.
         peers: A live view of the node's neighbours.
         rng: Chooses the phase of the rounds, and the neighbour in each.
+        local_health: Spaces out the digests of an overloaded node, whose tables differ mostly by
+            statements that are still on their way.
     """
 
     def __init__(
-        self, table: StatementTable, peers: Mapping[NodeId, GossipPeer], rng: Random
+        self,
+        table: StatementTable,
+        peers: Mapping[NodeId, GossipPeer],
+        rng: Random,
+        local_health: LocalHealth | None = None,
     ) -> None:
+        self._local_health = local_health or LocalHealth()
         self._table = table
         self._peers = peers
         self._rng = rng
@@ -51,6 +59,8 @@ class DigestSchedule:
         self._eager_until: Instant = 0
         self._doubted_at: Instant = 0
         """The last time at which a table changed or differed, or a link opened."""
+        self._digest_at: Instant = 0
+        """The time of the latest round that had a digest."""
         self._calm_digest_at: Instant = 0
         self.check_at: Instant | None = None
         """The time of the next check with all neighbours, if one is due."""
@@ -67,7 +77,7 @@ class DigestSchedule:
     def on_change(self, now: Instant) -> None:
         """Send digests in every round again, because the digested statements have changed."""
         if now >= self._eager_until and self._peers:
-            self.check_at = now + CHECK_NS
+            self.check_at = now + CHECK_NS * self._local_health.multiplier
         self._stir(now)
 
     def on_roster(self) -> None:
@@ -104,6 +114,9 @@ class DigestSchedule:
         idle = self._idle_peers()
         if not idle or not (self._is_hurried(now) or self._calm_digest_at <= now):
             return []
+        if now < self._digest_at + self._local_health.allowance_ns:
+            return []
+        self._digest_at = now
         self._calm_digest_at = now + CALM_NS
         doubtful = [peer for peer in idle if not self._is_settled(peer)]
         return [self._rng.choice(doubtful or idle)]

@@ -180,7 +180,7 @@ class Gossip:
         self._peers: dict[NodeId, GossipPeer] = {}
         self._unsigned: tuple[Publish, Instant] | None = None
         """This node's latest beacon and its date, if it waits for a link before it is signed."""
-        self._wants = WantList()
+        self._wants = WantList(local_health)
         self._anti_entropy = AntiEntropy(me, self._table, self._wants)
         self._pacing = LinkStatePacing()
         self._sequence = self._reserved = self._first_sequence = 0
@@ -190,7 +190,7 @@ class Gossip:
         """Whether the statements at hand come from this node's own store."""
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
-        self._digests = DigestSchedule(self._table, self._peers, rng)
+        self._digests = DigestSchedule(self._table, self._peers, rng, local_health)
         self._updates = Reannouncements(self._table, self._peers, self._may_have)
         self._renew_at: Instant | None = None
         """A lower bound on the time at which one of this node's statements must be renewed."""

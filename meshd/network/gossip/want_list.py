@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from meshd.routing.local_health import LocalHealth
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 WANTED_MAX = 65_536
@@ -56,7 +57,8 @@ class WantList:
     Each statement is requested from only one neighbour at a time, however many announce it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, local_health: LocalHealth | None = None) -> None:
+        self._local_health = local_health or LocalHealth()
         self._wanted: dict[int, WantedStatement] = {}
         self._sources: dict[NodeId, AnnouncingPeer] = {}
 
@@ -150,7 +152,7 @@ class WantList:
         return tags
 
     def _extend_deadline(self, source: AnnouncingPeer, now: Instant) -> None:
-        source.deadline = now + RESPONSE_NS + 2 * source.delay_ns
+        source.deadline = now + RESPONSE_NS * self._local_health.multiplier + 2 * source.delay_ns
 
     def _retry_later(self, tag: int, wanted: WantedStatement) -> None:
         """Retry a failed request with the next source, or give up after `TRIES_MAX` retries."""

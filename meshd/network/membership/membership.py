@@ -270,7 +270,7 @@ class Membership:
         self._links.pop(lost.node, None)
         if not lost.expected and lost.code != "disconnected":
             grace_ns = 0 if lost.code == "silent" else self._router.pace.stretch(MISSED_NS)
-            self._expect([lost.node], now + grace_ns)
+            self._expect([lost.node], now + grace_ns * self._router.local_health.multiplier)
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
                 self._missing[lost.node].planned = True
 

@@ -138,6 +138,7 @@ class LoadTable:
         """The members that ignore power forecasts, or None if members have changed since."""
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
+        self.local_health = router.local_health
         self.gaps = Gaps(me, router)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
         """The predicted times of the unfinished shards that this node has leased to each node."""

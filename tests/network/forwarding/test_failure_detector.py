@@ -18,6 +18,7 @@ from meshd.network.forwarding.failure_detector import (
 )
 from meshd.routing.local_health import NEAR, PROMPT_NS, WAKES, LocalHealth
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
+from tests.routing.late_timers import overload
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -184,3 +185,22 @@ def test_a_shorter_delay_counts_at_once_and_a_longer_one_when_it_lasts() -> None
         changes.append([detector.changed_delay_ns(L1, ms * MILLISECOND) for ms in (21, 11, 5)])
     ten = 10 * MILLISECOND
     assert changes == [[ten, None, None]] * 7 + [[ten, None, ten]]
+
+
+def test_an_overloaded_node_sends_heartbeats_later_and_waits_longer() -> None:
+    detector = FailureDetector(HEARTBEAT_NS, overload(LocalHealth(), 4, T0))
+    detector.begin(L1, T0, DIALLED)
+    heartbeats, dead_at = until_silent(detector)
+    assert (heartbeats[0], dead_at) == (T0 + 4 * SECOND, T0 + 8 * SECOND + 10 * MILLISECOND)
+
+
+def test_the_end_of_an_overload_shortens_only_the_next_silence() -> None:
+    health = overload(LocalHealth(), 4, T0 - 60 * SECOND)
+    detector = FailureDetector(HEARTBEAT_NS, health)
+    detector.begin(L1, T0, DIALLED)
+    assert detector.poll(T0 + SECOND) == ([], [])
+    health.on_timer(T0 + 4 * SECOND, T0 + 4 * SECOND)
+    assert detector.poll(T0 + 4 * SECOND) == ([L1], [])
+    assert detector.next_deadline() == T0 + 4_802 * MILLISECOND
+    detector.on_frame(L1, T0 + 4 * SECOND)
+    assert until_silent(detector)[1] == T0 + 6 * SECOND + 10 * MILLISECOND

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from meshd.network.gossip.want_list import WantList
+from meshd.routing.local_health import LocalHealth
 from protocols.types import SECOND, NodeId
+from tests.routing.late_timers import overload
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -24,3 +26,11 @@ def test_a_request_to_a_lost_neighbour_moves_to_one_with_a_newer_statement() -> 
     assert wants.ask(T0) == {}, "it is on its way"
     wants.remove_peer(A)
     assert wants.ask(T0) == {B: [TAG]}
+
+
+def test_an_overloaded_node_waits_longer_before_it_retries() -> None:
+    wants = WantList(overload(LocalHealth(), 10, T0))
+    wants.add_peer(A, 0)
+    wants.announced(TAG, 1, A)
+    wants.ask(T0)
+    assert wants.next_deadline() == T0 + 3 * SECOND

@@ -65,6 +65,7 @@ class Backups:
         times = []
         is_allowed = job.allows(JobEvent.LEASE_GRANTED) and self._broker.rule is None
         is_allowed &= job.name not in self._store.service_turns
+        is_allowed &= not self._loads.local_health.is_overloaded  # The result may be in a queue.
         late = set() if _are_few(job) else {job.shards[shard].holder for shard in job.overdue}
         is_allowed &= len(late) <= FEW_STRAGGLERS
         for shard, since in sorted(job.overdue.items()) if is_allowed else ():

@@ -86,7 +86,8 @@ class Deliveries:
         shard = job.shard_of(number)
         assert row.output is not None and row.holder is not None
         trip_ns = self._loads.trip_ns(job.sink, now)
-        is_announced = progress.is_pending(trip_ns, DELIVERY_NS, now)
+        patience_ns = DELIVERY_NS + self._router.local_health.allowance_ns
+        is_announced = progress.is_pending(trip_ns, patience_ns, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
         if job.row.spec.publish and not progress.is_published:

@@ -198,6 +198,14 @@ class LeaseDeadlines:
         stalled_at = self._router.local_health.stalled_at
         return 0 < stalled_at > now - self._router.pace.stretch(LEASE_NS // 2)
 
+    def may_be_backlogged(self, renewed_at: Instant, lease_ns: Duration, now: Instant) -> bool:
+        """Return whether overload of this node can explain why a renewal is overdue.
+
+        This is asked at the expiry, because a job's own offers may be what causes the overload.
+        """
+        allowance_ns = self._router.local_health.allowance_ns
+        return allowance_ns > 0 and now < renewed_at + self.lease_ns(lease_ns) + allowance_ns
+
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""
         usual_ns = self._router.pace.stretch(LEASE_REVIEW_NS)

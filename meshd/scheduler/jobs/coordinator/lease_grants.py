@@ -331,10 +331,14 @@ class LeaseGrants:
         return self._deadlines.backlogged(now)
 
     def _usual_lease_ns(self, job: ActiveJob, shard: int, lot: Lot) -> Duration:
-        """Return the duration of a new lease, without the allowances for load and thin links."""
+        """Return the duration of a new lease, without the allowances for slack and thin links.
+
+        An overloaded coordinator grants the long lease, because renewals are most of its load.
+        """
         if is_task(job.name):
             return TASK_LEASE_NS
-        return LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
+        is_long = self._router.local_health.is_overloaded or self._is_long(job, shard)
+        return LONG_LEASE_NS if is_long else lease_length_ns(lot.work_ns)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
         """Return whether a shard gets the long lease, which every possible leader must expect."""
@@ -547,6 +551,8 @@ class LeaseGrants:
             self._set_timer(job, shard, now, at_most=job.timers.expires_at[shard])
         elif deadlines.has_just_returned(holder, now) or deadlines.has_just_stalled(now):
             self._set_timer(job, shard, now)  # No renewal could be heard yet.
+        elif deadlines.may_be_backlogged(watch.renewed_at, watch.lease_ns, now):
+            self._set_timer(job, shard, now)
         elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
             watch.on_overdue()
             self._set_timer(job, shard, now)

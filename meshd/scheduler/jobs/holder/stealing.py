@@ -120,6 +120,8 @@ class WorkStealing:
     def _free_slots(self, now: Instant) -> int:
         """Return the number of slots in which another node's shard could start at once."""
         runner = self._runner
+        if self._loads.local_health.is_overloaded:
+            return 0
         if runner.schedule.room.slots <= runner.schedule.waiting or not runner.policy.remote:
             return 0
         load = runner.current_load(now)
