@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
 import typer
@@ -29,8 +30,12 @@ from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
 from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 from protocols.types import MINUTE, Duration, Instant, NodeId
+
+if TYPE_CHECKING:
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from protocols.record import Body
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
 """Environment variable that names the operator's folder if `--operator` is not given."""
@@ -244,6 +249,25 @@ def publish_records(client: Client, records: Sequence[Any]) -> None:
             for record in records[first : first + RECORDS_MAX]
         ]
         client.post("/v1/records", records=encoded)
+
+
+def publish_statements(
+    client: Client,
+    authority: CertificateAuthority,
+    bodies: tuple[Body, ...],
+    now: Instant,
+    ttl_ns: Duration,
+) -> None:
+    """Sign and publish statements, and number them again if the operator's folder is stale."""
+    for first in range(0, len(bodies), RECORDS_MAX):
+        batch = bodies[first : first + RECORDS_MAX]
+        try:
+            publish_records(client, authority.sign_statements(batch, now, ttl_ns))
+        except MeshError as error:
+            later = re.search(r"already has statement (\d+)", error.message)
+            if error.code != "stale-record" or later is None:
+                raise
+            publish_records(client, authority.sign_statements(batch, now, ttl_ns, int(later[1])))
 
 
 def abridged(names: list[str]) -> str:

@@ -10,7 +10,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_records
+from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_statements
 from meshd.cli.output import Columns, Home, Json, print_outcome, print_records
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
@@ -140,8 +140,9 @@ def change_outages(client: Client, path: str, operator: Path | None, **request: 
             if change["unsigned"] is not None:
                 data = base64.b64decode(change["unsigned"])
                 schedule = msgspec.msgpack.decode(data, type=OutageSchedule)
-                records = authority.sign_statements((schedule,), schedule.version, SCHEDULE_TTL_NS)
-                publish_records(client, records)
+                publish_statements(
+                    client, authority, (schedule,), schedule.version, SCHEDULE_TTL_NS
+                )
     for warning in change["warnings"]:
         print_warning(warning)
     return change

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from meshd.base.intake.text import Document
-from meshd.cli.operator import publish_records
+from meshd.cli.operator import publish_statements
 from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CertificateAuthority
@@ -73,8 +73,7 @@ def _publish_prepared(
         case [SkyManifest(versions=versions) as manifest]:
             signed = _signed(folder / SIGNED, versions, previous, force="force" in request)
             check_manifest(versions, signed, intent, client.blob)
-            records = authority.sign_statements((manifest,), _now(client), SKY_TTL_NS)
-            publish_records(client, records)
+            publish_statements(client, authority, (manifest,), _now(client), SKY_TTL_NS)
             try:
                 write_atomically(folder / SIGNED, msgspec.json.encode(versions))
             except MeshError as error:
@@ -85,7 +84,7 @@ def _publish_prepared(
             if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):
                 raise unwanted("other statements")
             intent.check([NewElements(elements_of(each)) for each in orbits])
-            publish_records(client, authority.sign_statements(orbits, _now(client), ORBIT_TTL_NS))
+            publish_statements(client, authority, orbits, _now(client), ORBIT_TTL_NS)
     return answer
 
 
@@ -99,7 +98,7 @@ def _publish_unchecked(
             "older-nodes", "ephemerides need a daemon of release 0.5.0: upgrade this one"
         )
     orbits = orbits_of(loaded.sky.elements, parse_time(request["at"]))
-    publish_records(client, authority.sign_statements(orbits, _now(client), ORBIT_TTL_NS))
+    publish_statements(client, authority, orbits, _now(client), ORBIT_TTL_NS)
     return {
         "at": request["at"],
         "taken": len(orbits),

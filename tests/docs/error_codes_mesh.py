@@ -350,6 +350,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The operator's folder records no token with this id or name.",
             "See `meshd operator show`. Give the token itself, or its id with `--unlisted`.",
         ),
+        "stale-record": (
+            "The mesh has a later statement of the operator, so this change is not in force.",
+            "Repeat the command, or sign from the latest copy of the operator's folder.",
+        ),
         "stale-revocations": (
             "The mesh has a later list of revoked certificates, so this one is not in force.",
             "Revoke again, with a command and a daemon of release 0.7.0 or later.",

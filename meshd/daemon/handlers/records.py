@@ -54,12 +54,13 @@ class RecordsApi:
             InputError: "bad-record" if a record is malformed or of the wrong kind, or
                 "records-full" if the request has too many.
             MeshError: The code with which any node would reject one of the records, "time-out"
-                if the node does not apply them in time, or "stale-revocations".
+                if the node does not apply them in time, "stale-record" or "stale-revocations".
         """
         count = len(request.records)
         if count > RECORDS_MAX:
             raise InputError("records-full", f"{count} records; at most {RECORDS_MAX} at once")
         entries = [self._checked(data) for data in request.records]
+        self._require_latest(entries)
         await self._driver.submit(RecordsLoaded(tuple(entry.record for entry in entries)))
 
         def held() -> bool:
@@ -70,6 +71,22 @@ class RecordsApi:
         for entry in entries:
             self._require_in_force(entry)
         return RecordsAnswer(taken=count)
+
+    def _require_latest(self, entries: list[StatementEntry]) -> None:
+        """Raise "stale-record" if gossip would discard a change of the sky or of the outages."""
+        statements = self._node.gossip.tables().statements
+        later = [
+            known.statement.sequence
+            for entry in entries
+            if isinstance(entry.statement.body, Orbit | SkyManifest | OutageSchedule)
+            and (known := statements.get(entry.tag))
+            and known.statement.sequence >= entry.statement.sequence
+            and known.record != entry.record
+        ]
+        if later:
+            message = f"the change is not in force: the mesh already has statement {max(later)}"
+            advice = "sign it from the latest copy of the operator's folder"
+            raise MeshError("stale-record", f"{message} of its operator; {advice}")
 
     def _is_held(self, entry: StatementEntry) -> bool:
         """Return whether the node has a statement, or one that supersedes it."""

@@ -243,10 +243,9 @@ class CertificateAuthority:
         if len(valid) > REVOKED_MAX:
             message = f"{len(valid)} certificates are revoked; the limit is {REVOKED_MAX}"
             raise InputError("revocations-full", message)
-        sequence = max(self.book.sequence, known.sequence)
-        self.book = msgspec.structs.replace(self.book, certificates=certificates, sequence=sequence)
+        self.book = msgspec.structs.replace(self.book, certificates=certificates)
         body = merged_list([*valid, *matching], known, expired)
-        (listed,) = self.sign_statements((body,), now, REVOCATIONS_TTL_NS)
+        (listed,) = self.sign_statements((body,), now, REVOCATIONS_TTL_NS, known.sequence)
         statements = certificate_statements(self.id, [*matching, *valid, *expired], known)
         records = tuple(sign(each, self._identity.sign) for each in statements)
         return SignedRevocations(matching, records, listed)
@@ -269,11 +268,15 @@ class CertificateAuthority:
         return sign(revocation_statement(self.id, token, until), self._identity.sign)
 
     def sign_statements(
-        self, bodies: tuple[Body, ...], now: Instant, ttl_ns: Duration
+        self, bodies: tuple[Body, ...], now: Instant, ttl_ns: Duration, above: int = 0
     ) -> tuple[Record, ...]:
-        """Sign gossip statements as the operator, after saving their sequence numbers to disk."""
-        first = self.book.sequence + 1
-        self._keep(msgspec.structs.replace(self.book, sequence=self.book.sequence + len(bodies)))
+        """Sign gossip statements as the operator, after saving their sequence numbers to disk.
+
+        Args:
+            above: A sequence number that another copy of the operator's folder has used.
+        """
+        first = max(self.book.sequence, above) + 1
+        self._keep(msgspec.structs.replace(self.book, sequence=first + len(bodies) - 1))
         return tuple(
             sign(Statement(self.id, number, now, ttl_ns, body), self._identity.sign)
             for number, body in enumerate(bodies, first)
