@@ -122,6 +122,12 @@ SPEED_MIN = 0.001
 SPEED_MAX = 1_000_000.0
 """Highest relative compute speed that a node may report, where 1.0 is the nominal speed."""
 
+DECLARED_SPEED_MIN = 0.01
+"""Lowest compute speed that an owner may declare. It leaves room for throttling."""
+
+DECLARED_SPEED_MAX = 1_000.0
+"""Highest compute speed that an owner may declare."""
+
 CERTIFICATE_BYTES_MAX = 1_024
 """Maximum encoded size of a node's certificate, without its signature."""
 

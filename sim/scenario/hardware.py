@@ -11,6 +11,7 @@ from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.sky import Kind
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
+from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Hardware, NodeRules, Scenario
 from sim.scenario.topology import Topology
@@ -50,10 +51,17 @@ class Computer(NamedTuple):
     storage: Storage = Storage()
 
     def work_policy(self, craft: Spacecraft | None = None) -> WorkPolicy:
-        """Return the policy of a node whose owner has configured this size."""
+        """Return the policy of a node whose owner has configured this size and speed.
+
+        A node whose speed is beyond what an owner can declare gets the nearest valid value.
+        """
         is_sized = self.memory_mb > 0
         return WorkPolicy(
-            self.slots, craft=craft, memory_mb=self.memory_mb, is_memory_configured=is_sized
+            self.slots,
+            craft=craft,
+            memory_mb=self.memory_mb,
+            is_memory_configured=is_sized,
+            speed=min(max(self.speed, DECLARED_SPEED_MIN), DECLARED_SPEED_MAX),
         )
 
 

@@ -16,7 +16,8 @@ from meshd.core import (
     StopShard,
 )
 from meshd.scheduler.jobs.holder import admission as limits
-from meshd.scheduler.jobs.holder.shard_runner import NO_WORK, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.bidder import NO_WORK
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from protocols.job import (
     Accept,

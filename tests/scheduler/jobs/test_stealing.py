@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.coordinator.setback_table import Cause, Setback
+from meshd.scheduler.jobs.holder.bidder import REPROPOSE_NS
 from meshd.scheduler.jobs.holder.stealing import (
-    REPROPOSE_NS,
     REQUESTS_MAX,
     STEAL_BACKOFF,
     WorkStealing,

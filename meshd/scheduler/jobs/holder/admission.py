@@ -14,7 +14,7 @@ from meshd.scheduler.placement.slots import SlotSchedule, SlotTask, displaced_by
 from meshd.scheduler.power.solar_supply import AMPLE_POWER
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.record import Beacon
-from protocols.types import NodeId
+from protocols.types import Duration, NodeId
 
 HELD_MAX = 4_096
 """Maximum number of shards that a node holds, including finished ones not yet released."""
@@ -42,12 +42,19 @@ class WorkPolicy:
     """The memory that running shards may reserve in all, in mebibytes, or 0 if it is unknown."""
     is_memory_configured: bool = False
     """Whether the owner has set `memory_mb`. If not, a shard that exceeds it runs alone."""
+    speed: float = 1.0
+    """The declared speed of one slot. At 2, a shard takes half of its estimated time."""
 
     @property
     def idle(self) -> Beacon:
         """The load beacon that a node with this policy publishes while it holds no shards."""
         kinds = self.kinds if self.remote else ()  # Advertise no kinds, so no work is offered.
-        return Beacon(self.slots, 0, 0, 0, 1.0, kinds, None if self.craft is None else AMPLE_POWER)
+        power = None if self.craft is None else AMPLE_POWER
+        return Beacon(self.slots, 0, 0, 0, self.speed, kinds, power)
+
+    def run_ns(self, work_ns: Duration) -> Duration:
+        """Return the time that work of `work_ns` at speed 1 takes here, without throttling."""
+        return round(work_ns / self.speed)
 
     def is_exceeded_by(self, size: Size) -> bool:
         """Return whether a shard reserves more memory than the node is known to have."""

@@ -63,6 +63,8 @@ class HeldShard:
     """The blobs that the shard needs and that have not arrived yet."""
     since: Instant
     """Time at which the shard was accepted, started or ended, whichever was latest."""
+    run_ns: Duration = 0
+    """The expected run time at this node's declared speed, without throttling."""
     finished: Finished | None = None
     publishes: bool = False
     """Whether the run has made files for publication."""
@@ -280,9 +282,9 @@ def is_piped(offer: Offer) -> bool:
     return offer.options is not None and offer.options.piped
 
 
-def is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
+def is_powered_too_late(offer: Offer, run_ns: Duration, begins: Instant, now: Instant) -> bool:
     """Return whether a shard that must wait for power until `begins` would miss its deadline."""
-    return begins > max(now, offer.ends_at - expected_run_ns(offer))
+    return begins > max(now, offer.ends_at - run_ns)
 
 
 def with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshd.base.waits import Pace
-from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, expected_run_ns, is_piped
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, is_piped
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.placement.slots import SlotSchedule
 from meshd.scheduler.power.supply import PowerSupply
@@ -46,9 +46,9 @@ class Preemption:
             return []
 
         def affords(lease: Lease, victims: list[Lease]) -> bool:
-            offer = self._held[lease].offer
+            shard = self._held[lease]
             runs = [self._held[victim].run for victim in victims]
-            begins = self._supply.earliest(expected_run_ns(offer), now, offer.limits.slots, runs)
+            begins = self._supply.earliest(shard.run_ns, now, shard.offer.limits.slots, runs)
             return begins is not None and begins <= now
 
         return self._schedule.victims(losses, affords)
@@ -71,7 +71,7 @@ class Preemption:
             if shard.secured_ns is None or shard.lost or is_piped(shard.offer):
                 continue
             lost_ns = shard.ran_ns(now) - shard.secured_ns
-            left_ns = round(expected_run_ns(shard.offer) / shard.speed) - shard.ran_ns(now)
+            left_ns = round(shard.run_ns / shard.speed) - shard.ran_ns(now)
             interval_ns = round(shard.offer.limits.checkpoint_s * SECOND)
             lost_max_ns = self._pace.stretch(max(LOST_CHECKPOINTS * interval_ns, LOST_MIN_NS))
             is_cheap = lost_ns <= lost_max_ns and not 0 < left_ns < lost_ns

@@ -9,9 +9,9 @@ informs the coordinators. Worker processes are controlled through the effects `R
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from operator import attrgetter, itemgetter
+from collections import deque
+from collections.abc import Callable, Container, Iterator, Sequence
+from operator import itemgetter
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -37,6 +37,7 @@ from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
 from meshd.scheduler.jobs.holder.admission import ShardAdmission
 from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
+from meshd.scheduler.jobs.holder.bidder import Bidder
 from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
 from meshd.scheduler.jobs.holder.held_shard import RunState as RunState
@@ -60,11 +61,9 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
-from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import Mains, PowerSupply
-from protocols.bounds import SPEED_MIN
 from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
@@ -72,7 +71,6 @@ from protocols.job import (
     UNLESS_BEGUN,
     Accept,
     Adopt,
-    Bid,
     CheckpointSaved,
     CheckpointStored,
     Decline,
@@ -85,10 +83,10 @@ from protocols.job import (
     Probe,
     Release,
 )
-from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
+from protocols.jobspec import has_grace_period
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import image_for
-from protocols.record import Beacon, Power, PowerForecast
+from protocols.record import Beacon, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 SAVED_MAX = 2
@@ -102,13 +100,6 @@ They are the report, the request for the output, the output, and the release.
 
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
-
-
-STALE_LOAD = (-1, 0.0)
-"""The cache key that makes a node compute its load again, because no schedule has it."""
-
-NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
-"""The load beacon of a draining node. It advertises no slots, so that no work is offered."""
 
 
 class ShardRunner:
@@ -156,7 +147,7 @@ class ShardRunner:
         self.handed_back: deque[Lease] = deque(maxlen=QUEUE_MAX)
         """The latest leases that were returned, perhaps within the event that accepted them."""
         self.held: dict[Lease, HeldShard] = {}
-        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
+        self.schedule = SlotSchedule[Lease](policy.slots, policy.speed, policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
         self.recalls = Recalls(self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
@@ -169,18 +160,22 @@ class ShardRunner:
         self._reports = ShardReports(
             me, self._messenger, self.renewals, receipts, rates, accepts_batches
         )
-        self._start_idle()
+        self._start_idle(pace)
 
-    def _start_idle(self) -> None:
-        """Set up the node's load and its beacons."""
-        self._replica_slots = 0.0
-        """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
+    def _start_idle(self, pace: Pace) -> None:
+        """Set up the node's bids and beacons."""
         self.beacon_publisher = BeaconPublisher()
-        self._idle = self._load = self.policy.idle
-        self._load_of = (0, 1.0)
-        """The (schedule change count, speed) at the latest change of the load."""
-        self._changed_at: Instant | None = None
-        """The time of that change, or None if the cached `_load` includes it."""
+        self.bidder = Bidder(
+            self._me,
+            self.policy,
+            schedule=self.schedule,
+            supply=self.supply,
+            admission=self.admission,
+            outages=self._outages,
+            pace=pace,
+            preemptible=self._preemption.losses,
+            lowest_preemptible=self._preemption.lowest_priority,
+        )
 
     def view(self) -> tuple[tuple[Lease, HeldShard], ...]:
         return tuple((lease, self.held[lease]) for lease in sorted(self.held))
@@ -214,33 +209,8 @@ class ShardRunner:
     def on_probe(
         self, scheduler: NodeId, probe: Probe, now: Instant, behind_ns: Duration = 0
     ) -> list[Effect]:
-        """Answer a probe with a bid that says when work could start here, and reserve a slot.
-
-        If the node would decline the work, the bid carries the reason as its code instead.
-
-        Args:
-            behind_ns: How long the links on the probe's path are busy with other transfers.
-        """
-        schedule = self.schedule
-        declared = Size(probe.slots or 1, probe.memory_mb or 0)
-        size = schedule.occupied_by(declared)
-        task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
-        code = self.admission.decide(scheduler, probe.kind, declared, task).code
-        if not code and self._outages.obstacle(self._me, now, probe.work_ns):
-            code = "outage"
-        begins = None if code else self.supply.earliest(probe.work_ns, now, declared.slots)
-        if begins is None:
-            begins = now
-            code = code or self.supply.shortage
-        preemptible = self._preemption.losses(now)
-        times = () if code else schedule.free_ns(now, probe.priority, size, preemptible)
-        free_ns = tuple(max(at, begins - now) for at in times)
-        until = now + probe.hold_ns
-        if not code and not schedule.hold(
-            scheduler, probe.ask, probe.priority, probe.work_ns, until, size
-        ):
-            code = "holds-full"
-        bid = Bid(probe.ask, code or "ok", free_ns, schedule.speed, behind_ns)
+        """Answer a probe with a bid, as `Bidder.bid` describes."""
+        bid = self.bidder.bid(scheduler, probe, now, behind_ns)
         return [self._messenger.send(scheduler, bid, now)]
 
     def on_offer(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
@@ -266,11 +236,12 @@ class ShardRunner:
         refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
         if code := refusal or self._image_refusal(offer):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
-        if self._outages.obstacle(self._me, now, expected_ns):
+        run_ns = self.policy.run_ns(expected_ns)
+        if self._outages.obstacle(self._me, now, run_ns):
             decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
             return [self._messenger.send(scheduler, decline, now)]
-        begins = self.supply.earliest(expected_ns, now, declared.slots)
-        if begins is None or is_powered_too_late(offer, begins, now):
+        begins = self.supply.earliest(run_ns, now, declared.slots)
+        if begins is None or is_powered_too_late(offer, run_ns, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
@@ -307,6 +278,7 @@ class ShardRunner:
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
         if task is not None:
+            shard.run_ns = self.policy.run_ns(task.work_ns)
             task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
             self.schedule.add(shard.lease, task)
         self._job_deadlines.set(shard.lease, offer.ends_at)
@@ -341,7 +313,7 @@ class ShardRunner:
         if shard is None or shard.scheduler != scheduler:
             return []
         if shard.secured_ns is None:  # The beacon now invites work that would preempt the shard.
-            self._load_of = STALE_LOAD
+            self.bidder.invalidate_load()
         shard.secured_ns = max(stored.ran_ns, shard.secured_ns or 0)
         return self._start(now) if self.schedule.waiting else []
 
@@ -554,7 +526,7 @@ class ShardRunner:
         self.admission.is_draining = True
         effects: list[Effect] = []
         for lease, shard in list(self.held.items()):
-            ends_at = shard.since + expected_run_ns(shard.offer)
+            ends_at = shard.since + shard.run_ns
             ends_in_time = shard.state is RunState.RUNNING and ends_at <= until
             if shard.state is not RunState.DONE and not ends_in_time:
                 decline = Decline(*lease, "draining")
@@ -575,7 +547,7 @@ class ShardRunner:
         running, waiting = self.schedule.view()
         for lease in (*running, *waiting):
             shard = self.held[lease]
-            run_ns = round(expected_run_ns(shard.offer) / shard.speed)
+            run_ns = round(shard.run_ns / shard.speed)
             if shard.state is RunState.RUNNING:
                 ends_at = now if shard.offer.limits.checkpoint_s else shard.since + run_ns
                 must_go = max(now, ends_at) >= stops_at
@@ -592,64 +564,26 @@ class ShardRunner:
     def on_replica_load(self, slots: float, now: Instant) -> list[Effect]:
         """Count the computing of model replicas in the node's load and power. It blocks no slot."""
         self.supply.set_replica_load(min(slots, self.policy.slots), now)
-        self._replica_slots = round(slots, 1)
-        self._load_of = STALE_LOAD
-        self.schedule.speed = self.supply.reported(now)[0]
+        self.bidder.set_replica_load(slots, now)
         return self._start(now)
 
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every change."""
         if self.held and self.beacon_publisher.is_rate_limited(now, gap_ns):
-            self._note_change(self._speed_and_power(now)[0], now)
+            self.bidder.refresh(now)
             return []
-        load = self.current_load(now)
+        load = self.bidder.current_load(now)
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
         return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
 
     def _predict(self, now: Instant) -> PowerForecast | None:
         """Return the forecast that may stand for this idle node's next beacons, or None."""
         end = self._forecast_end(now)
-        return None if end is None else self.supply.forecast(now, end)
+        return None if end is None else self.bidder.forecast(now, end)
 
     def current_load(self, now: Instant) -> Beacon:
-        """Return the node's load. The queue wait is recomputed only if the queue or speed
-        changed.
-        """
-        if self.admission.is_draining:
-            return NO_WORK
-        speed, power = self._speed_and_power(now)
-        slots = self.policy.slots
-        if not (self._replica_slots or self.held or self.schedule.stopping):
-            return replace(self._idle, speed=speed, power=power) if power else self._idle
-        schedule = self.schedule
-        self._note_change(speed, now)
-        if (changed_at := self._changed_at) is not None:
-            self._changed_at = None
-            self._load = Beacon(
-                slots=slots,
-                running=min(slots, schedule.running + round(self._replica_slots)),
-                queued=schedule.waiting,
-                wait_ns=schedule.wait_ns(changed_at),
-                speed=speed,
-                kinds=self._idle.kinds,
-                priorities=_priorities_of(schedule.view()[1].values()),
-                preemptible=self._preemption.lowest_priority(),
-            )
-        return replace(self._load, power=power) if power else self._load
-
-    def _note_change(self, speed: float, now: Instant) -> None:
-        """Mark the cached load as stale if the queue or the speed has changed."""
-        if (self.schedule.changes, speed) != self._load_of:
-            self._load_of = (self.schedule.changes, speed)
-            self.schedule.speed = speed
-            self._changed_at = now
-
-    def _speed_and_power(self, now: Instant) -> tuple[float, Power | None]:
-        speed, power = self.supply.reported(now)
-        if self._replica_slots:  # Shards share the processors with the replicas.
-            slots = self.policy.slots
-            speed = max(SPEED_MIN, round(speed * slots / (slots + self._replica_slots), 2))
-        return speed, power
+        """Return the load that the node would publish now."""
+        return self.bidder.current_load(now)
 
     # --- starting and preempting shards ---------------------------------------------------------
 
@@ -695,12 +629,12 @@ class ShardRunner:
         effects: list[Effect] = []
         for lease in leases:
             offer = self.held[lease].offer
-            expected_ns = expected_run_ns(offer)
+            expected_ns = self.held[lease].run_ns
             slots = offer.limits.slots
             if (expected_ns, slots) not in starts:
                 starts[expected_ns, slots] = self.supply.earliest(expected_ns, now, slots)
             begins = starts[expected_ns, slots]
-            if begins is not None and is_powered_too_late(offer, begins, now):
+            if begins is not None and is_powered_too_late(offer, expected_ns, begins, now):
                 effects += self._hand_back(lease, self.supply.shortage, now, begins)
         return effects
 
@@ -709,8 +643,7 @@ class ShardRunner:
         shard = self.held[lease]
         if shard.run in self._runs or shard.run in self.schedule.stopping:
             return False  # Workers could not tell the two runs apart.
-        offer = shard.offer
-        speed = self.supply.begin(shard.run, expected_run_ns(offer), now, offer.limits.slots)
+        speed = self.supply.begin(shard.run, shard.run_ns, now, shard.offer.limits.slots)
         shard.speed = speed or shard.speed
         if speed is None:
             unpowered.append(lease)
@@ -725,8 +658,8 @@ class ShardRunner:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
         if self._takes_run_reports(shard.scheduler) and not is_piped(shard.offer):
             slots = self.policy.slots
-            speed = shard.speed * slots / (slots + self._replica_slots)
-            self._overdue.watch(shard, round(expected_run_ns(shard.offer) / speed), now)
+            speed = shard.speed * slots / (slots + self.bidder.replica_slots)
+            self._overdue.watch(shard, round(shard.run_ns / speed), now)
 
     # --- the end of a shard ---------------------------------------------------------------------
 
@@ -777,9 +710,3 @@ class ShardRunner:
         reports = self._reports.flush(now)
         messages = self.renewals.take(self.held, now - RELEASED_TRIPS * self._health.slack_ns, now)
         return reports + [self._messenger.send(node, message, now) for node, message in messages]
-
-
-def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
-    """Return the number of waiting tasks at each priority, or None if all have the default."""
-    counts = Counter(map(attrgetter("priority"), waiting))
-    return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))

@@ -18,12 +18,12 @@ from meshd.base.waits import REAL_TIME, Backoff, Pace
 from meshd.core import Effect
 from meshd.routing.outages import Outages
 from meshd.routing.tolerances import PLACEMENT
-from meshd.scheduler.jobs.holder.held_shard import declared_size, expected_run_ns
+from meshd.scheduler.jobs.holder.held_shard import declared_size
 from meshd.scheduler.jobs.holder.shard_runner import Lease, ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.slot_plan import Size, total_size
-from protocols.job import Offer, Steal, Yield
+from meshd.scheduler.placement.slot_plan import Size
+from protocols.job import Steal, Yield
 from protocols.packet_labels import PacketLabel
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -47,9 +47,6 @@ STEAL_BACKOFF = Backoff(SEARCH_GAP_NS, 16 * SECOND)
 
 REQUESTS_MAX = 16
 """Maximum number of shards that a node with many free slots requests in one search."""
-
-REPROPOSE_NS = 4 * SECOND
-"""Time after which a victim may propose a shard again that its coordinator has not moved."""
 
 
 class _Pause(NamedTuple):
@@ -118,21 +115,9 @@ class WorkStealing:
         return []
 
     def _free_slots(self, now: Instant) -> int:
-        """Return the number of slots in which another node's shard could start at once."""
-        runner = self._runner
-        if self._loads.local_health.is_overloaded:
-            return 0
-        if runner.schedule.room.slots <= runner.schedule.waiting or not runner.policy.remote:
-            return 0
-        load = runner.current_load(now)
-        lacks_power = load.power is not None and load.power.begins_at > now
-        is_out = self._outages.obstacle(self._me, now, 0) is not None
-        return 0 if not load.slots or lacks_power or is_out else max(0, self._room().slots)
-
-    def _room(self) -> Size:
-        """Return the slots and the memory that remain once all waiting shards have started."""
-        schedule = self._runner.schedule
-        return schedule.room.minus(total_size(task.size for task in schedule.view()[1].values()))
+        """Return the number of free slots, or 0 while this node is overloaded or has an outage."""
+        free = 0 if self._loads.local_health.is_overloaded else self._runner.bidder.free_slots(now)
+        return free if free and self._outages.obstacle(self._me, now, 0) is None else 0
 
     def _search(self, now: Instant) -> list[Effect]:
         """Ask the best victim that is not backed off, and schedule the next search.
@@ -177,55 +162,22 @@ class WorkStealing:
         return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
 
     def _requests(self, victim: NodeId, count: int, now: Instant) -> list[Effect]:
-        """Ask for up to `count` shards that this node has room and power for.
-
-        The nth request is for a shard of which n would fit, so equal shards never exceed the room.
-        """
-        runner = self._runner
-        room = self._room()
-        work_ns = runner.supply.affordable_ns(now)
-        requests: list[Effect] = []
-        for parts in range(1, count + 1):
-            steal = Steal(
-                runner.policy.kinds,
-                runner.schedule.speed,
-                slots=room.slots // parts if room.slots // parts > 1 else None,
-                memory_mb=max(0, room.memory_mb) // parts if runner.policy.memory_mb else None,
-                work_ns=None if work_ns is None else work_ns // parts,
-            )
-            requests.append(self._messenger.send(victim, steal, now))
-        return requests
+        steals = self._runner.bidder.steals(count, now)
+        return [self._messenger.send(victim, steal, now) for steal in steals]
 
     # --- the busy node --------------------------------------------------------------------------
 
     def on_steal(self, thief: NodeId, steal: Steal, now: Instant) -> list[Effect]:
-        """Ask a coordinator to move the queued shard that would gain most on `thief`, if any.
-
-        A shard is proposed again only if no other is left. Its coordinator may have ignored the
-        first proposal because it had not yet heard of a node that had just joined.
-        """
-        away_ns = 4 * self._loads.trip_ns(thief, now)
+        """Ask a coordinator to move the queued shard that would gain most on `thief`, if any."""
         held = self._runner.held
-        schedule = self._runner.schedule
 
-        def is_runnable(lease: Lease) -> bool:
-            return _can_run(steal, held[lease].offer)
+        def needs(lease: Lease) -> tuple[str, Size]:
+            return held[lease].offer.kind, declared_size(held[lease].offer)
 
-        lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
-        if lease is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
-            lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        lease = self._runner.bidder.give_up(steal, self._loads.trip_ns(thief, now), now, needs)
         if lease is None:
             return []
         return [self._messenger.send(held[lease].scheduler, Yield(*lease, thief), now)]
-
-
-def _can_run(steal: Steal, offer: Offer) -> bool:
-    """Return whether the node that sent a request has the kind, room and power for a shard."""
-    size = declared_size(offer)
-    has_memory = steal.memory_mb is None or size.memory_mb <= steal.memory_mb
-    has_power = steal.work_ns is None or size.slots * expected_run_ns(offer) <= steal.work_ns
-    has_slots = size.slots <= (steal.slots or 1)
-    return offer.kind in steal.kinds and has_slots and has_memory and has_power
 
 
 def choose_victim(queues: Iterable[tuple[NodeId, Duration, Duration]]) -> NodeId | None:

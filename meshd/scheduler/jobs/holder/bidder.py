@@ -1,0 +1,239 @@
+"""What a node tells placement about itself: its bids, its load, and the shard it can give up.
+
+`Bidder` sends no message and holds no shard, so the placement benchmark uses it without a node.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from operator import attrgetter
+from typing import Generic
+
+from msgspec.structs import replace
+
+from meshd.base.waits import Pace
+from meshd.routing.outages import Outages
+from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
+from meshd.scheduler.placement.slot_plan import Size, total_size
+from meshd.scheduler.placement.slots import Key, SlotSchedule, SlotTask
+from meshd.scheduler.power.supply import PowerSupply
+from protocols.bounds import SPEED_MIN
+from protocols.job import Bid, Probe, Steal
+from protocols.jobspec import DEFAULT_PRIORITY
+from protocols.record import Beacon, Power, PowerForecast
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+STALE_LOAD = (-1, 0.0)
+"""The cache key that makes a node compute its load again, because no schedule has it."""
+
+NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
+"""The load beacon of a draining node. It advertises no slots, so that no work is offered."""
+
+REPROPOSE_NS = 4 * SECOND
+"""Time after which a victim may propose a shard again that its coordinator has not moved."""
+
+
+class Bidder(Generic[Key]):
+    """Builds a node's bids, beacons and requests to steal, and chooses a shard to give up.
+
+    It keeps the speed of `schedule` current. That speed is the declared one, reduced by thermal
+    throttling and by the computing of model replicas.
+
+    Args:
+        preemptible: Returns the running tasks that may be preempted, with the work they would lose.
+        lowest_preemptible: Returns the lowest priority of a running task that has a checkpoint.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        policy: WorkPolicy,
+        *,
+        schedule: SlotSchedule[Key],
+        supply: PowerSupply,
+        admission: ShardAdmission,
+        outages: Outages,
+        pace: Pace,
+        preemptible: Callable[[Instant], dict[Key, Duration]],
+        lowest_preemptible: Callable[[], int | None],
+    ) -> None:
+        self._me = me
+        self._policy = policy
+        self._schedule = schedule
+        self._supply = supply
+        self._admission = admission
+        self._outages = outages
+        self._pace = pace
+        self._preemptible = preemptible
+        self._lowest_preemptible = lowest_preemptible
+        self.replica_slots = 0.0
+        """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
+        self._idle = self._load = policy.idle
+        self._load_of = (0, policy.speed)
+        """The (schedule change count, speed) at the latest change of the load."""
+        self._changed_at: Instant | None = None
+        """The time of that change, or None if the cached `_load` includes it."""
+
+    def bid(self, scheduler: NodeId, probe: Probe, now: Instant, behind_ns: Duration = 0) -> Bid:
+        """Return a bid that says when a probe's work could start here, and reserve a slot for it.
+
+        If the node would decline the work, the bid carries the reason as its code instead.
+
+        Args:
+            behind_ns: How long the links on the probe's path are busy with other transfers.
+        """
+        schedule = self._schedule
+        declared = Size(probe.slots or 1, probe.memory_mb or 0)
+        size = schedule.occupied_by(declared)
+        task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
+        run_ns = self._policy.run_ns(probe.work_ns)
+        code = self._admission.decide(scheduler, probe.kind, declared, task).code
+        if not code and self._outages.obstacle(self._me, now, run_ns):
+            code = "outage"
+        begins = None if code else self._supply.earliest(run_ns, now, declared.slots)
+        if begins is None:
+            begins = now
+            code = code or self._supply.shortage
+        times = () if code else schedule.free_ns(now, probe.priority, size, self._preemptible(now))
+        free_ns = tuple(max(at, begins - now) for at in times)
+        until = now + probe.hold_ns
+        if not code and not schedule.hold(
+            scheduler, probe.ask, probe.priority, probe.work_ns, until, size
+        ):
+            code = "holds-full"
+        return Bid(probe.ask, code or "ok", free_ns, schedule.speed, behind_ns)
+
+    # --- beacons --------------------------------------------------------------------------------
+
+    def current_load(self, now: Instant) -> Beacon:
+        """Return the node's load. The queue wait is recomputed only after a change."""
+        if self._admission.is_draining:
+            return NO_WORK
+        speed, power = self.refresh(now)
+        slots = self._policy.slots
+        schedule = self._schedule
+        if not (self.replica_slots or schedule.room.slots < slots or schedule.waiting):
+            return replace(self._idle, speed=speed, power=power) if power else self._idle
+        if (changed_at := self._changed_at) is not None:
+            self._changed_at = None
+            self._load = Beacon(
+                slots=slots,
+                running=min(slots, schedule.running + round(self.replica_slots)),
+                queued=schedule.waiting,
+                wait_ns=schedule.wait_ns(changed_at),
+                speed=speed,
+                kinds=self._idle.kinds,
+                priorities=_priorities_of(schedule.view()[1].values()),
+                preemptible=self._lowest_preemptible(),
+            )
+        return replace(self._load, power=power) if power else self._load
+
+    def refresh(self, now: Instant) -> tuple[float, Power | None]:
+        """Note any change of the queue or the speed, and return the speed and the power reserve."""
+        share, power = self._supply.reported(now)
+        if self.replica_slots:  # Shards share the processors with the replicas.
+            slots = self._policy.slots
+            share = round(share * slots / (slots + self.replica_slots), 2)
+        speed = self._policy.speed if share == 1 else self._speed_at(share)
+        if (self._schedule.changes, speed) != self._load_of:
+            self._load_of = (self._schedule.changes, speed)
+            self._schedule.speed = speed
+            self._changed_at = now
+        return speed, power
+
+    def invalidate_load(self) -> None:
+        """Have the load computed again, after a change that the schedule does not count."""
+        self._load_of = STALE_LOAD
+
+    def set_replica_load(self, slots: float, now: Instant) -> None:
+        """Count the computing of model replicas in the node's load and speed."""
+        self.replica_slots = round(slots, 1)
+        self.invalidate_load()
+        self.refresh(now)
+
+    def forecast(self, now: Instant, end: Instant) -> PowerForecast | None:
+        """Return how this idle node's speed and power change until `end`, or None if they stay."""
+        steps = self._supply.forecast(now, end)
+        if steps is None or self._policy.speed == 1:
+            return steps
+        return tuple(replace(step, speed=self._speed_at(step.speed)) for step in steps)
+
+    def _speed_at(self, share: float) -> float:
+        """Return the node's speed if shards get only `share` of its full computing power."""
+        return max(SPEED_MIN, self._policy.speed * share)
+
+    # --- work stealing --------------------------------------------------------------------------
+
+    def free_slots(self, now: Instant) -> int:
+        """Return the number of slots that are free and have power for another node's shard."""
+        if self._schedule.room.slots <= self._schedule.waiting or not self._policy.remote:
+            return 0
+        load = self.current_load(now)
+        lacks_power = load.power is not None and load.power.begins_at > now
+        return 0 if not load.slots or lacks_power else max(0, self._room().slots)
+
+    def steals(self, count: int, now: Instant) -> list[Steal]:
+        """Return requests for `count` shards that this node has room and power for.
+
+        The nth request is for a shard of which n would fit, so equal shards never exceed the room.
+        """
+        policy = self._policy
+        room = self._room()
+        run_ns = self._supply.affordable_ns(now)
+        return [
+            Steal(
+                policy.kinds,
+                self._schedule.speed,
+                slots=room.slots // parts if room.slots // parts > 1 else None,
+                memory_mb=max(0, room.memory_mb) // parts if policy.memory_mb else None,
+                work_ns=None if run_ns is None else round(run_ns * policy.speed) // parts,
+            )
+            for parts in range(1, count + 1)
+        ]
+
+    def _room(self) -> Size:
+        """Return the slots and the memory that remain once all waiting shards have started."""
+        schedule = self._schedule
+        return schedule.room.minus(total_size(task.size for task in schedule.view()[1].values()))
+
+    def give_up(
+        self,
+        steal: Steal,
+        trip_ns: Duration,
+        now: Instant,
+        needs: Callable[[Key], tuple[str, Size]],
+    ) -> Key | None:
+        """Return the queued shard that would gain most on the node that sent `steal`, if any.
+
+        A shard is proposed again only if no other is left. Its coordinator may have ignored the
+        first proposal because it had not yet heard of a node that had just joined.
+
+        Args:
+            trip_ns: The one-way delay to that node.
+            needs: Returns the kind and the declared size of a queued shard.
+        """
+        schedule = self._schedule
+        away_ns = 4 * trip_ns
+
+        def is_runnable(key: Key) -> bool:
+            return _can_run(steal, *needs(key), schedule.view()[1][key].work_ns)
+
+        key = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        if key is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
+            key = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        return key
+
+
+def _can_run(steal: Steal, kind: str, size: Size, work_ns: Duration) -> bool:
+    """Return whether the node that sent a request has the kind, room and power for a shard."""
+    has_memory = steal.memory_mb is None or size.memory_mb <= steal.memory_mb
+    has_power = steal.work_ns is None or size.slots * work_ns <= steal.work_ns
+    has_slots = size.slots <= (steal.slots or 1)
+    return kind in steal.kinds and has_slots and has_memory and has_power
+
+
+def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
+    """Return the number of waiting tasks at each priority, or None if all have the default."""
+    counts = Counter(map(attrgetter("priority"), waiting))
+    return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))
