@@ -16,7 +16,7 @@ from meshd.client import Job
 from meshd.host.adapters.clock import MissionClock
 from meshd.network.gossip.digest_schedule import EAGER_NS
 from meshd.orbits.sky import format_time
-from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS
+from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS
 from protocols.types import MILLISECOND
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until

@@ -14,7 +14,7 @@ import pytest
 from meshd.core import DrainChanged, PlanLoaded, ReplicaLoadChanged
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS
+from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, V5

@@ -31,10 +31,10 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.dry_run import DryRun, PlannedRun
 from meshd.scheduler.jobs.coordinator.reuse_forecast import remainder
 from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.placement.candidate_search import SchedulerDelays
 from meshd.scheduler.placement.candidates import NEVER_NS, Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.explain import IN_TIME, span_of
-from meshd.scheduler.placement.node_loads import SchedulerDelays
 from meshd.scheduler.placement.request import (
     PlacementRequest,
 )

@@ -1,41 +1,38 @@
 """This node's view of every node's load: its latest beacon plus the work sent to it since.
 
 `LoadTable` lists the candidate nodes for a kind of work, nearest first, and gives the reason why
-any other node is not a candidate. It is queried for every placement, so it caches its assessment of
-each node until something changes.
+any other node is not a candidate. `LoadReports` keeps the nodes' reports for it, and
+`CandidateSearch` caches its assessments.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice, takewhile
-from typing import NamedTuple, TypeAlias
 
 import numpy as np
 from msgspec.structs import replace
 
-from meshd.core.roster import EMPTY_ROSTER, Roster
-from meshd.orbits.contacts.plan import ContactPlan
+from meshd.core.roster import Roster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
-from meshd.routing.route_cache import NOWHERE, Delays
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement.candidate_search import CandidateSearch, SchedulerDelays
 from meshd.scheduler.placement.candidates import (
-    CROWDED_NS,
     NEVER_NS,
     Candidate,
     CandidateTable,
     DelayBetween,
     Longs,
-    utilization,
 )
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
-from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS, predicted
+from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS
+from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS, LoadReports
 from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
 from meshd.scheduler.placement.queue_room import QUEUE_MAX as QUEUE_MAX
-from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
+from meshd.scheduler.placement.reported_load import NodeLoad
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
@@ -47,68 +44,11 @@ from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
 from protocols.types import SECOND, Duration, Instant, NodeId
 
-NEAREST_MAX = 168
-"""Number of nearest nodes considered for a shard, about eight hops in a grid.
-
-Placing work farther away costs more link capacity than the time saved is worth.
-"""
-
-FARTHER_MAX = 3 * NEAREST_MAX
-"""Number of nodes considered for a shard when the nearest are saturated or a link is congested."""
-
-BUSY_UTILIZATION = 0.9
-"""Slot utilization of the nearest nodes above which more distant nodes are examined too."""
-
-UTILIZATION_GAP = 0.1
-"""Amount by which distant nodes' utilization must be below that of the nearest to consider them."""
-
-BEACON_AGE_MAX_NS = 25 * SECOND
-"""Age at which a load beacon is ignored as stale: two and a half beacon periods.
-
-The node then gets no new work, unless its presence or the roster gives an idle load for it, in
-which case it is assumed to be idle. The age of a power forecast counts from its last step.
-"""
-
-BID_AGE_MAX_NS = 2 * SECOND
-"""Maximum time for which a node's bid overrides its load beacon.
-
-A newer beacon ends the override earlier. The limit is about the time a beacon takes to arrive. It
-is needed because bids include slots reserved for other coordinators, and no beacon is published
-when those reservations lapse.
-"""
-
 SUSPENDED_NS = 60 * SECOND
 """Time after which an unresponsive node with a known idle load is offered work again.
 
 Normally its next beacon ends the suspension, but an idle node may never send one.
 """
-
-Assessment: TypeAlias = tuple[Candidate | str, Instant]
-"""A node's `Candidate`, or the reason why it is not one, and the time when that result expires."""
-
-IdleLoad: TypeAlias = tuple[Beacon, Instant]
-"""The load to assume for a node while it sends no beacons, and when it was published."""
-
-NOT_ASSESSED: Assessment = ("", 0)
-"""An already expired assessment, used as the default for a node that is not in the cache."""
-
-
-class SchedulerDelays(NamedTuple):
-    """The inputs to assessing candidates: the kind of work and two tables of one-way delays.
-
-    `to` holds the delays from the coordinator to every node, and `back` those from the sink.
-    """
-
-    kind: str
-    to: Delays
-    back: Delays
-
-    def same(self, other: SchedulerDelays) -> bool:
-        """Return whether `other` has the same kind and the identical delay table objects.
-
-        Identity is enough because the router creates new tables every second.
-        """
-        return self.kind == other.kind and self.to is other.to and self.back is other.back
 
 
 class LoadTable:
@@ -125,12 +65,7 @@ class LoadTable:
         self._router = router
         self._own_kinds = own_kinds
         """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
-        self._roster = EMPTY_ROSTER
-        self._idle_changes: dict[NodeId, IdleLoad | None] = {}
-        """The idle loads that override the shared roster's. None means that a node has none."""
-        self._loads: dict[NodeId, NodeLoad] = {}
-        self._bids: dict[NodeId, tuple[Instant, Bid]] = {}
-        """The latest bid of each node, with the estimated time at which the node made it."""
+        self._reports = LoadReports(router)
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
@@ -148,49 +83,31 @@ class LoadTable:
         self.queues_begun = 0
         """A counter that increases whenever a node is added to `queues`."""
 
-        self._delays = SchedulerDelays("", NOWHERE, NOWHERE)
-        """The delay tables of the latest query. The caches below were computed from them."""
-        self._nearest: list[NodeId] = []
-        self._assessed: dict[NodeId, Assessment] = {}
-        self._assessed_before: dict[NodeId, Assessment] = {}
-        """The assessments made with the previous delay tables, reused if only delays changed."""
-        self._plan: ContactPlan | None = None
-        self._looks_farther = (0, False)
-        """The time at which distant nodes were last examined, and whether they were less busy."""
+        self._search = CandidateSearch(router, self.reputation, self.assess, self._holds_until)
 
     # --- updates --------------------------------------------------------------------------------
 
     def load_roster(self, roster: Roster) -> None:
         """Adopt the idle loads that the roster lists, and discard all cached assessments."""
-        earlier = {**self._roster.beacons, **self._idle_changes}
-        self._roster = roster
+        self._reports.load_roster(roster)
         self._without_forecasts = None
-        self._idle_changes = {
-            node: idle for node, idle in earlier.items() if idle and node not in roster.beacons
-        }
-        self._assessed = {}
-        self._assessed_before = {}
+        self._search.clear()
 
     def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
         """Record the idle load in a node's presence, which applies while it sends no beacons.
 
         None removes the idle load, unless the roster lists one for the node.
         """
-        self._reassess(author)
+        self._search.reassess(author)
         self._without_forecasts = None
+        self._reports.set_idle(author, idle, issued_at)
         if idle is not None:
-            self._idle_changes[author] = (idle, issued_at)
             self._lift_suspension(author, issued_at)
-        elif author not in self._roster.beacons:
-            self._idle_changes.pop(author, None)
 
     def on_beacon(self, author: NodeId, beacon: Beacon, issued_at: Instant) -> None:
         """Record a node's load beacon."""
-        self._reassess(author)
-        load = self._loads.get(author)
-        sent = load.sent.items() if load else ()
-        later = {shard: entry for shard, entry in sent if entry[0] > issued_at}
-        self._loads[author] = NodeLoad(beacon, issued_at, later)
+        self._search.reassess(author)
+        self._reports.on_beacon(author, beacon, issued_at)
         self._lift_suspension(author, issued_at)
         if beacon.queued and author != self._me:
             self.queues_begun += author not in self.queues
@@ -210,12 +127,12 @@ class LoadTable:
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
         """Record a node's `corrected` bid, which is more recent than its beacon."""
         has_slot_times = bid.free_ns and bid.ask > self._wide_asks.get(node, -1)
-        if has_slot_times and (node in self._loads or self._idle(node)):
-            self._reassess(node)
+        if has_slot_times and (node in self._reports.loads or self._reports.idle(node)):
+            self._search.reassess(node)
             if (slowness := self.speeds.slowness(node, now)) > 1:  # `assess` corrects it again.
                 free_ns = tuple(round(each / slowness) for each in bid.free_ns)
                 bid = replace(bid, free_ns=free_ns, speed=bid.speed * slowness)
-            self._bids[node] = (now - self.trip_ns(node, now), bid)
+            self._reports.bids[node] = (now - self.trip_ns(node, now), bid)
 
     def on_sent(
         self,
@@ -226,7 +143,7 @@ class LoadTable:
         booking: Booking | None = None,
     ) -> None:
         """Add a shard to a node's load until a beacon includes it or the shard ends."""
-        self._reassess(node)
+        self._search.reassess(node)
         if booking is not None:
             self._bookings.setdefault(node, {})[shard] = booking
             waits_ns = max(booking.ready_at - now, booking.arrives_at - booking.ends_at)
@@ -234,31 +151,31 @@ class LoadTable:
             meets_gap = (self.gaps.meets_gap(node, now, at) for at in times)
             if booking.offer_at or (PLACEMENT.is_gap(waits_ns) and any(meets_gap)):
                 self.shared.add(node, shard, booking)
-        if node not in self._loads and (idle := self._idle(node)):
-            self._loads[node] = NodeLoad(*idle)
-        if node in self._loads:
-            self._loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
+        if node not in self._reports.loads and (idle := self._reports.idle(node)):
+            self._reports.loads[node] = NodeLoad(*idle)
+        if node in self._reports.loads:
+            self._reports.loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
 
     def on_output_made(self, node: NodeId, shard: Hashable, now: Instant) -> None:
         """Take a finished shard out of the node's last reports. Call this before `on_ended`."""
         booking = self._bookings.get(node, {}).get(shard)
-        if booking is not None and node in self._loads:
-            self._reassess(node)
-            self._loads[node].deduct(shard, booking.slots, now - self.trip_ns(node, now))
-            self._bids.pop(node, None)
+        if booking is not None and node in self._reports.loads:
+            self._search.reassess(node)
+            self._reports.loads[node].deduct(shard, booking.slots, now - self.trip_ns(node, now))
+            self._reports.bids.pop(node, None)
 
     def on_ended(self, node: NodeId, shard: Hashable) -> None:
         """Stop adding a shard that has ended to the node's load."""
         self.shared.remove(node, shard)
         if self._bookings.get(node, {}).pop(shard, None) and not self._bookings[node]:
             del self._bookings[node]
-        if node in self._loads and shard in self._loads[node].sent:
-            del self._loads[node].sent[shard]
-            self._reassess(node)
+        if node in self._reports.loads and shard in self._reports.loads[node].sent:
+            del self._reports.loads[node].sent[shard]
+            self._search.reassess(node)
 
     def suspend(self, node: NodeId, now: Instant) -> None:
         """Stop placing work on a node that did not answer, until it reports its load again."""
-        self._reassess(node)
+        self._search.reassess(node)
         self._suspended[node] = now
 
     def _lift_suspension(self, node: NodeId, reported_at: Instant) -> None:
@@ -269,48 +186,38 @@ class LoadTable:
         """Stop placing work on a node for a while because its result was outvoted in
         verification.
         """
-        self._reassess(node)
+        self._search.reassess(node)
         self.reputation.on_wrong(node, now)
 
     def on_ran(
         self, node: NodeId, sort: Hashable, claimed_ns: Duration, wall_ns: Duration, now: Instant
     ) -> None:
         """Judge a node's speed by a successful run."""
-        self._reassess(node)
+        self._search.reassess(node)
         took_ns = round(wall_ns * self.advertised_speed(node, now))
         self.speeds.on_finished(sort, claimed_ns, node, took_ns, now)
 
     def on_overtaken(self, node: NodeId, ran_ns: Duration, took_ns: Duration, now: Instant) -> None:
         """Judge a node's speed by a backup copy that has won, as `NodeSpeeds` does."""
-        self._reassess(node)
+        self._search.reassess(node)
         self.speeds.on_overtaken(node, ran_ns, took_ns, now)
 
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
         self._without_forecasts = None
-        self._bids.pop(node, None)
         self._wide_asks.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
         self.speeds.forget(node)
-        self._reassess(node)
-        self._loads.pop(node, None)
-        self._idle_changes.pop(node, None)
-        if node in self._roster.beacons:
-            self._idle_changes[node] = None
+        self._search.reassess(node)
+        self._reports.forget(node)
         self.queues.pop(node, None)
 
     # --- queries --------------------------------------------------------------------------------
 
     def view(self, now: Instant) -> dict[NodeId, tuple[Beacon, Instant]]:
         """Return each node's current load, or else its idle load, with the time it was issued."""
-        idle = {**self._roster.beacons, **self._idle_changes}
-        young = {
-            node: (beacon, load.issued_at)
-            for node, load in self._loads.items()
-            if (beacon := self._fresh(node, load, now))
-        }
-        return {node: load for node, load in sorted({**idle, **young}.items()) if load}
+        return self._reports.view(now)
 
     def private_queues(self, count: int, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
         """Return the (node, queue wait, one-way delay) of queues at nodes that take no remote work.
@@ -320,9 +227,9 @@ class LoadTable:
         """
         oldest = now - BEACON_AGE_MAX_NS
         private = {
-            node: self._loads[node].beacon.wait_ns
+            node: self._reports.loads[node].beacon.wait_ns
             for node, (_, issued_at) in self.queues.items()
-            if issued_at >= oldest and not self._loads[node].beacon.kinds
+            if issued_at >= oldest and not self._reports.loads[node].beacon.kinds
             if node not in self._router.directory.suspects
         }
         if not private:
@@ -333,7 +240,7 @@ class LoadTable:
 
     def idle_beacon(self, node: NodeId) -> Beacon | None:
         """Return the load assumed for a node while it sends no beacons, or None if unknown."""
-        entry = self._idle(node)
+        entry = self._reports.idle(node)
         return entry[0] if entry else None
 
     def forecast_end(self, now: Instant) -> Instant | None:
@@ -354,7 +261,7 @@ class LoadTable:
 
     def lacks_power(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has reported that its battery or heat lets no shard start now."""
-        beacon, _ = self._current(node, now)
+        beacon, _ = self._reports.current(node, now)
         return beacon is not None and beacon.power is not None and beacon.power.begins_at > now
 
     def trip_ns(self, node: NodeId, now: Instant) -> Duration:
@@ -370,11 +277,11 @@ class LoadTable:
 
     def beacon_of(self, node: NodeId, now: Instant) -> Beacon | None:
         """Return the best known load of a node, or None if it is unknown."""
-        return self._current(node, now)[0]
+        return self._reports.current(node, now)[0]
 
     def advertised_speed(self, node: NodeId, now: Instant) -> float:
         """Return the speed that a node has last reported, or 1 if it is unknown."""
-        beacon, _ = self._current(node, now)
+        beacon, _ = self._reports.current(node, now)
         return 1.0 if beacon is None else beacon.speed
 
     def unslowed_ns(self, node: NodeId, wall_ns: Duration, now: Instant) -> Duration:
@@ -434,16 +341,6 @@ class LoadTable:
             },
         )
 
-    def _last_said(self, node: NodeId, now: Instant) -> tuple[Beacon, Instant] | None:
-        """Return a node's latest load and its time, however old it is."""
-        load = self._loads.get(node)
-        idle = self._idle(node)
-        if load is not None and load.beacon.forecast:
-            beacon = self._fresh(node, load, now)
-            return (beacon, load.issued_at) if beacon else idle
-        is_newer = load is not None and (idle is None or load.issued_at > idle[1])
-        return (load.beacon, load.issued_at) if load and is_newer else idle
-
     def _slot_times(self, node: NodeId, now: Instant, priority: int = 0) -> list[Duration]:
         """Return the time until each slot of a node that is out of contact is free, soonest first.
 
@@ -451,7 +348,7 @@ class LoadTable:
         coordinators have booked. If the node's last beacon counted other work too, no slot is free
         before that beacon said.
         """
-        said = self._last_said(node, now)
+        said = self._reports.last_said(node, now)
         assert said is not None
         beacon, issued_at = said
         booked: list[Booking | BookedRun] = [*self._bookings.get(node, {}).values()]
@@ -481,22 +378,24 @@ class LoadTable:
             count: Maximum number of candidates. By default it is `NEAREST_MAX`, or `FARTHER_MAX` if
                 the nearest nodes are saturated or a link is congested.
         """
-        self._set_delays(self._delays_for(kind, sink, now))
-        return list(islice(self._able(now), count or self._count(now)))
+        self._search.set_delays(self._delays_for(kind, sink, now))
+        return list(islice(self._search.able(now), count or self._search.count(now)))
 
     def candidates_in_contact(self, kind: str, now: Instant, count: int) -> list[Candidate]:
         """Return up to `count` of the `candidates`, without assessing any that is behind a gap."""
         delays = self._delays_for(kind, self._me, now)
-        self._set_delays(delays)
-        near = takewhile(lambda node: not PLACEMENT.is_gap(delays.to[node]), self._nearest)
-        return list(islice(self._able(now, near), count))
+        self._search.set_delays(delays)
+        near = takewhile(lambda node: not PLACEMENT.is_gap(delays.to[node]), self._search.nearest)
+        return list(islice(self._search.able(now, near), count))
 
     def named_candidates(
         self, nodes: Collection[NodeId], kind: str, sink: NodeId, now: Instant
     ) -> list[Candidate]:
         """Return those of the `candidates` that are in `nodes`, without assessing any others."""
-        self._set_delays(self._delays_for(kind, sink, now))
-        return list(self._able(now, [node for node in self._nearest if node in nodes]))
+        self._search.set_delays(self._delays_for(kind, sink, now))
+        return list(
+            self._search.able(now, [node for node in self._search.nearest if node in nodes])
+        )
 
     def with_room_for(
         self,
@@ -529,7 +428,7 @@ class LoadTable:
             return node
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
-        beacon = None if node.is_away else self._current(node.node, now)[0]
+        beacon = None if node.is_away else self._reports.current(node.node, now)[0]
         displaces = self._router.directory.supports(node.node, abilities.PREEMPTION)
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
@@ -537,7 +436,7 @@ class LoadTable:
 
     def has_room(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has room for enough shards to be worth a round of offers."""
-        beacon, since = self._current(node, now)
+        beacon, since = self._reports.current(node, now)
         if beacon is None:
             return False
         busy = beacon.running + beacon.queued + len(self._sent_since(since, node, now))
@@ -572,49 +471,6 @@ class LoadTable:
             kind, router.delays_from(self._me, now), router.delays_from(sink, now)
         )
 
-    def _set_delays(self, delays: SchedulerDelays) -> None:
-        """Switch to new delay tables, keeping the previous assessments if they can be reused."""
-        if delays.to is not self._delays.to:
-            self._nearest = delays.to.nearest()
-        if not delays.same(self._delays):
-            is_same_kind = delays.kind == self._delays.kind
-            if not is_same_kind:
-                self._looks_farther = (0, False)
-            lasts = is_same_kind and self._router.plan is self._plan
-            self._delays = delays
-            self._plan = self._router.plan
-            self._assessed_before = self._assessed if lasts else {}
-            self._assessed = {}
-
-    def _able(self, now: Instant, nodes: Iterable[NodeId] | None = None) -> Iterator[Candidate]:
-        """Yield those of `nodes` that can be given work; by default of all nodes, nearest first."""
-        assessed = self._assessed
-        suspects = self._router.directory.suspects
-        trusts = self.reputation.trusts
-        for node in self._nearest if nodes is None else nodes:
-            candidate, until = assessed.get(node, NOT_ASSESSED)
-            if now >= until:
-                candidate = self._assess(node, now)
-            if isinstance(candidate, Candidate) and node not in suspects and trusts(node, now):
-                yield candidate
-
-    def _assess(self, node: NodeId, now: Instant) -> Candidate | str:
-        """Assess a node and cache the result. If only the delays have changed, update
-        just those.
-        """
-        delays = self._delays
-        candidate, until = self._assessed_before.get(node, NOT_ASSESSED)
-        to_ns = delays.to.get(node)
-        back_ns = to_ns if delays.back is delays.to else delays.back.get(node)
-        is_near = to_ns is not None and not PLACEMENT.is_gap(to_ns) and back_ns is not None
-        if now >= until or isinstance(candidate, str) or not is_near:
-            candidate = self.assess(node, delays, now)
-            until = self._holds_until(candidate, now)
-        else:
-            candidate = Candidate(*candidate[:4], to_ns, back_ns, *candidate[6:])
-        self._assessed[node] = (candidate, until)
-        return candidate
-
     def assess(
         self, node: NodeId, delays: SchedulerDelays, now: Instant, *, checked: bool = False
     ) -> Candidate | str:
@@ -627,10 +483,10 @@ class LoadTable:
         back_ns = delays.back.get(node)
         if to_ns is None or back_ns is None:
             return "out of reach"
-        beacon, since = self._current(node, now)
+        beacon, since = self._reports.current(node, now)
         is_away = PLACEMENT.is_gap(to_ns)
         if is_away:
-            beacon, since = self._last_said(node, now) or (None, 0)
+            beacon, since = self._reports.last_said(node, now) or (None, 0)
         if beacon is None:
             return "it has not reported its load recently"
         if reason := self._refusal(node, beacon, delays.kind, now, checked=checked):
@@ -680,35 +536,7 @@ class LoadTable:
             return "it did not answer, and has not reported its load since"
         return ""
 
-    def _count(self, now: Instant) -> int:
-        """Return how many of the nearest candidates to consider.
-
-        The search widens in two cases. If a local link is congested, distant nodes may be reachable
-        over other links. If this node is a hot spot, its neighbours are all busy while more distant
-        nodes are not.
-        """
-        if self._router.link_load.longest_ns(now) > CROWDED_NS:
-            return FARTHER_MAX
-        if now - self._looks_farther[0] >= SECOND:
-            is_worth_it = False
-            if (
-                busy := _utilization(list(islice(self._able(now), NEAREST_MAX)))
-            ) > BUSY_UTILIZATION:
-                far = list(islice(self._able(now), NEAREST_MAX, FARTHER_MAX))
-                is_worth_it = bool(far) and _utilization(far) < busy - UTILIZATION_GAP
-            self._looks_farther = (now, is_worth_it)
-        return FARTHER_MAX if self._looks_farther[1] else NEAREST_MAX
-
     # --- one node -------------------------------------------------------------------------------
-
-    def _idle(self, node: NodeId) -> IdleLoad | None:
-        changes = self._idle_changes
-        return changes[node] if node in changes else self._roster.beacons.get(node)
-
-    def _reassess(self, node: NodeId) -> None:
-        """Invalidate the cached assessment of a node whose load may have changed."""
-        self._assessed.pop(node, None)
-        self._assessed_before.pop(node, None)
 
     def _holds_until(self, candidate: Candidate | str, now: Instant) -> Instant:
         """Return when an assessment expires if no message arrives; `now` if it cannot be cached."""
@@ -717,58 +545,16 @@ class LoadTable:
         if candidate.is_away or (candidate.power is not None and candidate.power.begins_at > now):
             return now
         node = candidate.node
-        ends = [LAST]
-        if load := self._loads.get(node):
-            instants = (load.issued_at, *(at for at, _ in load.sent.values()))
-            ends += [at + BEACON_AGE_MAX_NS for at in instants]
-            if forecast := load.beacon.forecast:
-                steps = [self._router.clocks.local_time(node, step.at) for step in forecast]
-                ends += [*steps, steps[-1] + BEACON_AGE_MAX_NS]
-        if node in self._bids:
-            ends.append(self._bids[node][0] + BID_AGE_MAX_NS)
+        ends = self._reports.expiries(node)
         if node in self._suspended:
             ends.append(self._suspended[node] + SUSPENDED_NS)
         return min(end for end in ends if end >= now)
-
-    def _current(self, node: NodeId, now: Instant) -> tuple[Beacon | None, Instant]:
-        """Return the best known load of a node and the time at which the node reported it.
-
-        This is its fresh beacon or else its idle load, updated by a more recent bid. The load is
-        None if neither is known.
-        """
-        load = self._loads.get(node)
-        entry = self._bids.get(node)
-        beacon = self.idle_beacon(node)
-        since = 0
-        if load is not None and (fresh := self._fresh(node, load, now)):
-            beacon = fresh
-            since = load.issued_at
-        if beacon is None or entry is None or entry[0] <= max(since, now - BID_AGE_MAX_NS):
-            return beacon, since
-        made_at, bid = entry
-        return with_bid(beacon, bid), made_at
-
-    def _fresh(self, node: NodeId, load: NodeLoad, now: Instant) -> Beacon | None:
-        """Return the load that a node's latest beacon gives for `now`, or None if it is stale.
-
-        Of an old beacon only the forecast counts, because the node may since have been drained or
-        restarted with other slots, which its presence shows.
-        """
-        beacon = load.beacon if now - load.issued_at <= BEACON_AGE_MAX_NS else None
-        forecast = load.beacon.forecast
-        if not forecast:
-            return beacon
-        beacon = beacon or self.idle_beacon(node)
-        at = max(0, now - self._router.clocks.ahead_ns(node))
-        if beacon is None or beacon.power is None or at - forecast[-1].at > BEACON_AGE_MAX_NS:
-            return None
-        return replace(predicted(beacon, forecast, at), forecast=forecast)
 
     def _is_suspended(self, node: NodeId, now: Instant) -> bool:
         since = self._suspended.get(node)
         if since is None:
             return False
-        return self._idle(node) is None or now - since < SUSPENDED_NS
+        return self._reports.idle(node) is None or now - since < SUSPENDED_NS
 
     def _sent_since(self, since: Instant, node: NodeId, now: Instant) -> list[Duration]:
         """Return the estimated run times of the shards that reached `node` after `since`.
@@ -778,10 +564,10 @@ class LoadTable:
         If the node has a known idle load it may never send another beacon, so these shards stop
         counting after `BEACON_AGE_MAX_NS`.
         """
-        load = self._loads.get(node)
+        load = self._reports.loads.get(node)
         if load is None or not load.sent:
             return []
-        lasts_ns = BEACON_AGE_MAX_NS if self._idle(node) else now
+        lasts_ns = BEACON_AGE_MAX_NS if self._reports.idle(node) else now
         booked = self._bookings.get(node, {})
         return [
             estimate
@@ -789,8 +575,3 @@ class LoadTable:
             if at > since and now - at <= lasts_ns
             for _ in range(booked[shard].slots if shard in booked else 1)
         ]
-
-
-def _utilization(candidates: Sequence[Candidate]) -> float:
-    idle = sum(c.slots if c.free is None else c.free for c in candidates if not c.wait_ns)
-    return utilization(sum(c.slots for c in candidates), idle)

@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
+from meshd.scheduler.placement.candidate_search import FARTHER_MAX, NEAREST_MAX
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.node_loads import FARTHER_MAX, NEAREST_MAX, LoadTable
+from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.job import Bid
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId

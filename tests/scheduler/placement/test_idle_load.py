@@ -8,7 +8,8 @@ from random import Random
 from meshd.core import Publish
 from meshd.core.roster import Roster
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BeaconPublisher
-from meshd.scheduler.placement.node_loads import BID_AGE_MAX_NS, SUSPENDED_NS
+from meshd.scheduler.placement.load_reports import BID_AGE_MAX_NS
+from meshd.scheduler.placement.node_loads import SUSPENDED_NS
 from protocols.job import Bid
 from protocols.record import Beacon
 from protocols.types import HOUR, MILLISECOND, SECOND, NodeId

@@ -14,6 +14,7 @@ from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.ready_rows import ReadyRows
 from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.broker import ResourceBroker
+from meshd.scheduler.placement.candidate_search import NEAREST_MAX
 from meshd.scheduler.placement.candidates import Candidate, CandidateTable, table_of
 from meshd.scheduler.placement.constraints import PlacementConstraints, is_unconstrained
 from meshd.scheduler.placement.earliest_finish import (
@@ -24,7 +25,6 @@ from meshd.scheduler.placement.earliest_finish import (
 )
 from meshd.scheduler.placement.forecast import Forecast
 from meshd.scheduler.placement.holders import predicted_traffic
-from meshd.scheduler.placement.node_loads import NEAREST_MAX
 from meshd.scheduler.placement.pass_forecast import NextPass, PassForecast
 from meshd.scheduler.placement.request import (
     Blob,

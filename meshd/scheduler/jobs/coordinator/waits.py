@@ -22,7 +22,8 @@ from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.node_loads import BID_AGE_MAX_NS, LoadTable
+from meshd.scheduler.placement.load_reports import BID_AGE_MAX_NS
+from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.queue_room import QUEUE_MAX, REFILL_MIN
 from protocols.features import features_of, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
