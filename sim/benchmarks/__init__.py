@@ -5,6 +5,7 @@ eight baseline policies. Every policy places the same jobs (workloads.py) on 528
 (constellation.py). meshd_policy.py wraps meshd's own placement code, and baseline_policies.py has
 the other policies. `PlacementRun` (placement_run.py) simulates one policy, and scoreboard.py
 compares the results. passes.py and pass_policies.py extend them to a fleet without lasers.
+whole_nodes.py gives the same jobs to whole simulated nodes.
 
 grading.py implements `meshsim grade`, which compares link policies and routing rules.
 moving_clients.py measures handovers of served models. swim.py is a model of memberlist's SWIM for

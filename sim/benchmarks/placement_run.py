@@ -22,7 +22,6 @@ from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from meshd.scheduler.power.supply import Mains, PowerSupply, Usage
-from protocols.errors import InputError
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant
 from sim.benchmarks.constellation import (
@@ -39,6 +38,7 @@ from sim.benchmarks.workloads import (
     SatelliteCapacity,
     hosts_of,
     jobs_of,
+    scored_jobs,
 )
 from sim.engine.random_streams import random_stream
 
@@ -116,6 +116,19 @@ class PolicyScore:
     battery: float = 0.0
     """Fraction of the energy used by shards that came from batteries."""
 
+    @classmethod
+    def from_jobs(cls, jobs: list[BenchmarkJob], messages: float, battery: float = 0.0) -> Self:
+        """Return the score of a run in which these jobs have finished."""
+        took = np.array([job.done_at - job.at for job in jobs]) / SECOND
+        late = [job.done_at - job.at > job.deadline_ns for job in jobs]
+        return cls(
+            mean_s=float(took.mean()),
+            p99_s=float(np.quantile(took, 0.99)),
+            missed=float(np.mean(late)),
+            messages=messages,
+            battery=battery,
+        )
+
 
 class PlacementRun:
     """A discrete-event simulation of one placement policy with one workload and seed.
@@ -180,22 +193,12 @@ class PlacementRun:
             self.call_at(job.at, self._policy.place, job.home, job.shards)
         self._schedule_failures()
         self.call_at(0, self._publish)
-        judged = [job for job in jobs if self.world.warm_ns <= job.at < self.world.judged_ns]
-        if not judged:
-            problem = f"{len(self.hosts)} satellites get no job in the world {self.world.name}"
-            raise InputError("bad-options", f"{problem}: use a larger constellation")
+        judged = scored_jobs(self.world, jobs, self.hosts)
         self._unfinished = set(map(id, judged))
         self.step_while(lambda: bool(self._unfinished))
-        took = np.array([job.done_at - job.at for job in judged]) / SECOND
-        late = [job.done_at - job.at > job.deadline_ns for job in judged]
         shards = sum(len(job.shards) for job in jobs)
-        return PolicyScore(
-            mean_s=float(took.mean()),
-            p99_s=float(np.quantile(took, 0.99)),
-            missed=float(np.mean(late)),
-            messages=self.messages / shards,
-            battery=self._used.battery_j / max(1.0, self._used.energy_j),
-        )
+        battery = self._used.battery_j / max(1.0, self._used.energy_j)
+        return PolicyScore.from_jobs(judged, self.messages / shards, battery)
 
     def step_while(self, condition: Callable[[], bool]) -> None:
         """Process events in time order for as long as `condition()` is true."""

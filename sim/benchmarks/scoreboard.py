@@ -17,7 +17,8 @@ from sim.benchmarks.meshd_policy import MeshdPolicy, MeshdWithoutPower
 from sim.benchmarks.pass_policies import MeshdAcrossPasses, PassEstimateOracle, PassOracle
 from sim.benchmarks.passes import PassesRun
 from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun, PolicyScore
-from sim.benchmarks.workloads import WORKLOADS
+from sim.benchmarks.whole_nodes import WholeNodeRun
+from sim.benchmarks.workloads import WORKLOADS, PlacementWorkload
 from sim.report.confidence import ConfidenceInterval, SeedValues, median_interval
 from sim.sweep.workers import fresh_processes
 
@@ -26,6 +27,9 @@ ORACLE = "oracle"
 
 OURS = "meshd"
 """Name of meshd's own placement policy in the results."""
+
+WHOLE_NODES = "whole nodes"
+"""Name under which the results list a run on whole nodes."""
 
 WITHOUT_POWER = "sun-blind"
 """Name of the variant of meshd's placement that ignores energy costs."""
@@ -91,7 +95,7 @@ class ScoreRow(msgspec.Struct, frozen=True):
 
 
 def run_all(
-    worlds: Sequence[str],
+    worlds: Sequence[PlacementWorkload],
     policies: Sequence[str | UserFunction],
     seeds: Sequence[int],
     jobs: int,
@@ -100,8 +104,8 @@ def run_all(
     """Run the policies on every combination of workload and seed.
 
     Args:
-        worlds: Names of workloads in `WORKLOADS`.
-        policies: Names in `POLICIES`, and users' placement rules.
+        worlds: Workloads of `WORKLOADS`, or variants that keep their names.
+        policies: Names in `POLICIES`, `WHOLE_NODES`, and users' placement rules.
         jobs: The number of worker processes. With 1, everything runs in this process.
         layout: The network, if it is not the benchmark's own. `passes` always has its own fleet.
 
@@ -153,13 +157,20 @@ def _mean(values: Iterable[float]) -> float:
 
 
 def _run_policies(
-    name: str, policies: tuple[str | UserFunction, ...], seed: int, layout: Layout | None
+    workload: PlacementWorkload,
+    policies: tuple[str | UserFunction, ...],
+    seed: int,
+    layout: Layout | None,
 ) -> list[PolicyRun]:
-    workload = next(workload for workload in WORKLOADS if workload.name == name)
+    name = workload.name
     simulation = PassesRun if workload.passes else PlacementRun
     known = PASS_POLICIES if workload.passes else POLICIES
     runs = []
     for policy in policies:
+        if policy == WHOLE_NODES:
+            score = WholeNodeRun(workload, seed, layout).run()
+            runs.append(PolicyRun(name, WHOLE_NODES, seed, score))
+            continue
         if policy == WITHOUT_POWER and not workload.crafts:
             continue  # It equals meshd if power is unlimited.
         ours = MeshdAcrossPasses if workload.passes else MeshdPolicy

@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass, field
 from random import Random
 
+from protocols.errors import InputError
 from protocols.types import HOUR, SECOND, Duration, Instant
 from sim.benchmarks.constellation import CITIES, SATELLITES
 from sim.engine.random_streams import random_stream
@@ -55,6 +56,14 @@ class PlacementWorkload:
     """Whether satellites pass through eclipse, with a third of them in shadow at any time."""
     passes: bool = False
     """Whether jobs arrive at ground stations and satellites have no lasers. See `passes.py`."""
+    declares_speeds: bool = True
+    """Whether meshd's nodes advertise their speeds. If not, each advertises speed 1."""
+    learning_ns: Duration = 0
+    """Time by which the warm-up is extended, so that coordinators can learn from run times."""
+
+    def declared_speed(self, host: SatelliteCapacity) -> float:
+        """Return the speed that a satellite advertises."""
+        return host.speed if self.declares_speeds else 1.0
 
     @property
     def _scale_s(self) -> float:
@@ -66,7 +75,7 @@ class PlacementWorkload:
         """End of the warm-up, in which gossip spreads and queues fill. Earlier jobs are
         unscored.
         """
-        return round(max(2 * self._scale_s, 1.5) * SECOND)
+        return round(max(2 * self._scale_s, 1.5) * SECOND) + self.learning_ns
 
     @property
     def judged_ns(self) -> Duration:
@@ -192,6 +201,21 @@ def jobs_of(
         job.shards = [_shard(job, world, rng) for _ in range(count)]
         job.left = count
         jobs.append(job)
+
+
+def scored_jobs(
+    world: PlacementWorkload, jobs: list[BenchmarkJob], hosts: list[SatelliteCapacity]
+) -> list[BenchmarkJob]:
+    """Return the jobs that are submitted in the measurement window.
+
+    Raises:
+        InputError: "bad-options" if the constellation is too small to get a job in that window.
+    """
+    scored = [job for job in jobs if world.warm_ns <= job.at < world.judged_ns]
+    if not scored:
+        problem = f"{len(hosts)} satellites get no job in the world {world.name}"
+        raise InputError("bad-options", f"{problem}: use a larger constellation")
+    return scored
 
 
 def _shard(job: BenchmarkJob, world: PlacementWorkload, rng: Random) -> BenchmarkShard:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 import typer
 
 from meshd.base.intake.functions import UserFunction
+from meshd.base.units import parse_bytes, parse_duration
 from meshd.cli.output import Catalog, Json, LinkRules, print_table
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_function
 from meshd.host.offline import OfflineSource
 from meshd.orbits.sky import format_time
 from meshd.scheduler.placement.own_rule import check_placement
+from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError
+from protocols.types import HOUR
 from sim.benchmarks.constellation import RATE_BPS, Layout
 from sim.benchmarks.layout import layout_of
 from sim.benchmarks.scoreboard import (
@@ -21,14 +25,17 @@ from sim.benchmarks.scoreboard import (
     ORACLE,
     PASS_POLICIES,
     POLICIES,
+    WHOLE_NODES,
     PolicyRun,
     ScoreRow,
     run_all,
     score_rows,
 )
-from sim.benchmarks.workloads import PASSES, WORKLOADS
+from sim.benchmarks.whole_nodes import obstacle_to_whole_nodes
+from sim.benchmarks.workloads import PASSES, WORKLOADS, PlacementWorkload
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_USAGE, fail
+from sim.engine.repeated_bytes import PATTERN_BYTES
 from sim.report.confidence import SEEDS_NEEDED, ConfidenceInterval
 
 HEADINGS = (
@@ -43,7 +50,10 @@ HEADINGS = (
 )
 """Column headings of the table of results."""
 
-GRADED_WORLD = "80%"
+LEARNING_MAX_NS = HOUR
+"""Maximum of `--learn`. All jobs of a run are generated before it starts."""
+
+GRADED_WORLD = next(workload for workload in WORKLOADS if workload.name == "80%")
 """The workload on which `meshsim grade` compares placement rules."""
 
 Seeds = Annotated[
@@ -80,6 +90,29 @@ Constellation = Annotated[
         "shell of 528 satellites."
     ),
 ]
+Whole = Annotated[
+    bool,
+    typer.Option(
+        "--whole",
+        help="Also run each workload on whole simulated nodes. On 66 satellites, allow a minute "
+        "or two for each workload and seed.",
+    ),
+]
+UndeclaredSpeeds = Annotated[
+    bool,
+    typer.Option(
+        "--undeclared-speeds",
+        help="Let every node advertise speed 1. The oracles still know the true speeds.",
+    ),
+]
+Learn = Annotated[
+    str | None,
+    typer.Option(help="Extra time for which jobs run before any is scored, such as 2m."),
+]
+InputSize = Annotated[
+    str | None,
+    typer.Option(help="Size of each shard's input, such as 1kB. Default: the workload's own."),
+]
 
 
 def judge(
@@ -91,14 +124,18 @@ def judge(
     constellation: Constellation = None,
     catalog: Catalog = None,
     link: LinkRules = None,
+    whole: Whole = False,
+    undeclared_speeds: UndeclaredSpeeds = False,
+    learn: Learn = None,
+    input_size: InputSize = None,
     processes: Processes = 2,
     json: Json = False,
 ) -> None:
     """Benchmark job placement against an oracle and other policies.
 
     Every policy places the same jobs on the same satellites, and their completion times are
-    compared. The policy `meshd` is the code that daemons run. The oracle knows the state of every
-    satellite and the run time of every shard, and places each shard where it will finish first.
+    compared. The policy `meshd` is the daemons' placement code in a model of the mesh. The oracle
+    knows every satellite's state and every run time, and places each shard where it ends first.
     In the workload `passes`, satellites have no lasers and the oracle also knows their contacts.
     Seeds below 100 were used to tune meshd's placement, so use higher ones for a fair comparison.
 
@@ -106,20 +143,17 @@ def judge(
 
     Example: meshsim judge --placement mine.py:place --constellation iridium --worlds 80%
     """
-    workloads = _select(worlds, [workload.name for workload in WORKLOADS], "world")
     names = _select(policies, list(POLICIES), "policy")
     names = [ORACLE, *(name for name in names if name != ORACLE)]
     runs: list[PolicyRun] = []
     own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
     layout = _layout(constellation, catalog, link or [])
-    if layout is not None and PASSES.name in workloads:
-        problem = f"the world {PASSES.name} has a fleet of its own"
-        if worlds:
-            fail(f"{problem}; run it without --constellation and --catalog", EXIT_USAGE)
-        print_status(f"Left out: {problem}.")
-        workloads.remove(PASSES.name)
-    if PASSES.name in workloads and (unfit := [n for n in names if n not in PASS_POLICIES]):
+    chosen = _workloads(worlds, layout, whole)
+    workloads = [_variant(each, undeclared_speeds, learn, input_size) for each in chosen]
+    if PASSES in chosen and (unfit := [n for n in names if n not in PASS_POLICIES]):
         print_status(f"Left out of the world {PASSES.name}, which has no sunlight: {unfit[0]}.")
+    if whole:
+        names.append(WHOLE_NODES)
     total = len(workloads) * seeds
     results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
     for done, result in enumerate(results, 1):
@@ -149,6 +183,42 @@ def grade_placement(
         print_json({"placement": score_rows(runs)})
     else:
         _show(score_rows(runs), 1, "meshsim judge --placement with ")
+
+
+def _workloads(text: str, layout: Layout | None, whole: bool) -> list[PlacementWorkload]:
+    """Return the workloads that `--worlds` selects, or all that can run if it is empty."""
+    names = _select(text, [workload.name for workload in WORKLOADS], "world")
+    workloads = []
+    for workload in (each for each in WORKLOADS if each.name in names):
+        if layout is not None and workload.passes:
+            problem = f"the world {workload.name} has a fleet of its own"
+            options = "--constellation and --catalog"
+        elif whole and (obstacle := obstacle_to_whole_nodes(workload)):
+            problem = f"whole nodes cannot run the world {workload.name}, because {obstacle}"
+            options = "--whole"
+        else:
+            workloads.append(workload)
+            continue
+        if text:
+            fail(f"{problem}; run it without {options}", EXIT_USAGE)
+        print_status(f"Left out: {problem}.")
+    return workloads
+
+
+def _variant(
+    workload: PlacementWorkload, undeclared_speeds: bool, learn: str | None, input_size: str | None
+) -> PlacementWorkload:
+    """Return a workload with the changes that the options ask for."""
+    learning_ns = 0 if learn is None else parse_duration(learn)
+    if not 0 <= learning_ns <= LEARNING_MAX_NS:
+        fail(f"--learn must be at most {LEARNING_MAX_NS // HOUR}h, not {learn}", EXIT_USAGE)
+    size = workload.input_bytes if input_size is None else parse_bytes(input_size)
+    if not PATTERN_BYTES <= size <= BLOB_BYTES_MAX:
+        bounds = f"from {PATTERN_BYTES} bytes to {BLOB_BYTES_MAX >> 20} MiB"
+        fail(f"--input-size must be {bounds}, not {input_size}", EXIT_USAGE)
+    return replace(
+        workload, declares_speeds=not undeclared_speeds, learning_ns=learning_ns, input_bytes=size
+    )
 
 
 def _layout(constellation: str | None, catalog: list[str] | None, link: list[str]) -> Layout | None:
@@ -211,6 +281,8 @@ def _show(rows: list[ScoreRow], seeds: int, command: str = "") -> None:
         "late: jobs that missed their deadline.",
         "battery: share of the energy for work that came from batteries.",
     )
+    if any(row.policy == WHOLE_NODES for row in rows):
+        print_line("The messages of whole nodes are all frames on all links, including gossip.")
 
 
 def _percent(value: ConfidenceInterval) -> str:
