@@ -18,6 +18,7 @@ from meshd.orbits.contacts.plan import Contact
 from meshd.routing.blob_holders import BlobHolders
 from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
+from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex
 from meshd.routing.outages import Outages
 from meshd.routing.route_cache import Delays
@@ -75,6 +76,7 @@ class RouterStub:
         self.link_load = LinkLoad(lambda node, now: CONTACT)
         self.thin_links: dict[tuple[NodeId, NodeId], int] = {}
         self.blob_holders = BlobHolders()
+        self.local_health = LocalHealth()
         self.outages = Outages(names[home])
         self._delays: dict[NodeId, Delays] = {}
 
