@@ -133,6 +133,8 @@ class BlobFetch:
     advanced_at: Instant = 0
     is_restarting: bool = False
     """Whether the partial blob has been discarded, and the store has yet to confirm a new one."""
+    multiplier: int = 1
+    """The local health multiplier at the latest request, which stretches waits for responses."""
 
     @property
     def state(self) -> FetchState:
@@ -365,7 +367,8 @@ class BlobFetch:
             if piece.packet == packet:
                 piece.lost = True
                 piece.asked_at = min(piece.asked_at, now)
-                piece.again_at = min(piece.again_at, now + self._margin_ns(piece.tries))
+                delay_ns = self._margin_ns(piece.tries) // self.multiplier  # It is in no queue.
+                piece.again_at = min(piece.again_at, now + delay_ns)
                 self.carry_until(0, now)
 
     def _due_at(self, trip_ns: Duration, now: Instant, tries: int) -> Instant:
@@ -373,7 +376,7 @@ class BlobFetch:
         return now + 2 * trip_ns + self._margin_ns(tries) + 4 * self.response_ns
 
     def _margin_ns(self, tries: int) -> Duration:
-        return self.pace.stretch(PIECE_MARGIN_NS) * min(tries, TRIES_COUNTED)
+        return self.pace.stretch(PIECE_MARGIN_NS) * min(tries, TRIES_COUNTED) * self.multiplier
 
     def on_piece(self, offset: int, length: int, share: int, now: Instant) -> None:
         """Record a received piece, and update the path's window and the average response time."""

@@ -122,7 +122,7 @@ class PieceRequests:
         if is_new:  # on a slow link, one piece can take longer than the idle timeout
             fetch.until = max(fetch.until, now + 2 * sending_ns)
         trip_ns = min(trip_ns + sending_ns // 2, PIECE_LIFETIME_NS)
-        fetch.pace = self._router.local_health.pace
+        fetch.multiplier = self._router.local_health.multiplier
         fetch.on_requested(packet, asked, path, trip_ns, now + wait_ns, tries)
         # Control messages can share a parcel, which spares a thin route a header for each blob.
         may_share = fetch.size is None and source.request_ns
@@ -130,7 +130,7 @@ class PieceRequests:
         state = None if may_share and fetch.source == fetch.choice.named else fetch.state
         want = Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None, state)
         payload = protocols.BLOB.encode(want)
-        lifetime_ns = piece_lifetime_ns(wait_ns, self._router.pace)
+        lifetime_ns = piece_lifetime_ns(wait_ns, fetch.pace)
         priority = Priority.CONTROL if may_share else Priority.INTERACTIVE
         return [
             PayloadOffered(packet, fetch.source, BLOB_PORT, payload, lifetime_ns, priority=priority)
