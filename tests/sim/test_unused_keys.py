@@ -66,6 +66,8 @@ ALWAYS_USED = {
     "mend": "between",
     "disturb": "loss burst duplicate reorder corrupt replay delay rate outbox_bytes",
     "slow": "lag",
+    "share-cpu": "cost",
+    "revoke": "stale_after",
     "skew": "by drift_ppm",
     "falsify": "together",
     "tell": "lie",
