@@ -24,6 +24,7 @@ from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_ls import describe_status
 from meshd.cli.job_words import (
     REASSIGNMENTS,
+    candidate_columns,
     describe_completion,
     describe_counts,
     describe_pass,
@@ -689,13 +690,7 @@ def explain(
     print_line("")
     rows = answer["considered"]
     shown = rows if everyone else rows[:CANDIDATES_SHOWN]
-    columns: Columns = {
-        "NODE": "name",
-        "RESULT AFTER": lambda row: format_ms(row["arrives_ms"]),
-        "KNOWN BY": lambda row: "its offer" if row["answered"] else "its beacon",
-        "WHY": lambda row: f"chosen: {row['why']}" if row["chosen"] else row["why"],
-    }
-    print_records(shown, columns, "there was no candidate")
+    print_records(shown, candidate_columns(rows), "there was no candidate")
     if len(rows) > len(shown):
         print_status(f"and {len(rows) - len(shown)} more candidates; to show all: --all")
     _print_excluded(answer["others"], everyone)

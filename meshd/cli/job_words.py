@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshd.cli.output import format_bytes, format_count, format_duration
+from meshd.cli.output import Columns, format_bytes, format_count, format_duration, format_ms
 from meshd.client.connection import Client, job_path
 from protocols.errors import MeshError
 
@@ -136,3 +136,21 @@ def describe_completion(job: dict[str, Any]) -> str:
         f"{format_duration(job['took_ms'] / 1e3)} on "
         f"{format_count(job['holders'], 'node')}{reused}{reassigned}"
     )
+
+
+def candidate_columns(rows: list[dict[str, Any]]) -> Columns:
+    """Return the columns in which `meshd job explain` lists the candidates for a shard."""
+    return {
+        "NODE": "name",
+        "RESULT AFTER": lambda row: format_ms(row["arrives_ms"]),
+        **speed_column(rows),
+        "KNOWN BY": lambda row: "its offer" if row["answered"] else "its beacon",
+        "WHY": lambda row: f"chosen: {row['why']}" if row["chosen"] else row["why"],
+    }
+
+
+def speed_column(nodes: list[dict[str, Any]]) -> Columns:
+    """Return the column of the nodes' compute speeds, or no column if none differs from 1."""
+    if all(node.get("speed") in (None, 1) for node in nodes):
+        return {}
+    return {"SPEED": lambda node: f"{round(node['speed'], 3):g}" if node["speed"] else None}

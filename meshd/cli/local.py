@@ -47,7 +47,16 @@ GOSSIP_S = 60.0
 POLL_S = 0.05
 """Seconds between checks of which nodes a daemon knows."""
 
-INHERITED = ("slots", "memory", "sandbox", "label", "accelerator", "blobs_max_mb", "log_json")
+INHERITED = (
+    "slots",
+    "memory",
+    "compute_speed",
+    "sandbox",
+    "label",
+    "accelerator",
+    "blobs_max_mb",
+    "log_json",
+)
 """Settings that the local daemons take from `MESHD_*` variables.
 
 The others could make the daemons share a port or a name, or expose them to other machines.

@@ -10,6 +10,7 @@ import typer
 
 from meshd.base.distribution import installed_version
 from meshd.base.names import some_names
+from meshd.cli.job_words import speed_column
 from meshd.cli.output import (
     Columns,
     Home,
@@ -324,6 +325,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
         "MEMORY": lambda row: (
             f"{row['memory_mb']:,} MB" if row.get("memory_mb") and row["slots"] else None
         ),
+        **speed_column(rows),
         "QUEUED": lambda row: row["queued"] or None,
         "WAIT": lambda row: f"{row['wait_ms'] / 1e3:.1f} s" if row["wait_ms"] else None,
         "RUNS": lambda row: (

@@ -78,6 +78,8 @@ SETTINGS: dict[str, Any] = {
     "1.",
     "memory": "Memory that shards may reserve on this node, such as 8G, or a number of MiB. "
     "Default: that of the machine or its container.",
+    "compute_speed": "Speed of one slot, relative to the other nodes. At 4, a shard is expected to "
+    "take a quarter of its estimate here. Default: 1.",
     "craft": "Spacecraft whose battery and temperature are simulated: odc (a data centre of 100 "
     "kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, a file such as mine.toml, or none for "
     "mains power. Append :cone to model the penumbra, as in odc:cone. Default: none.",

@@ -32,6 +32,7 @@ from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.setting_units import AGES, RETENTION_MAX_NS, respell_units
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
+from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
 from protocols.types import HOUR, MINUTE
@@ -163,6 +164,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Memory that shards may reserve on this node, such as `8G`, or a number of MiB. Defaults to
     that of the machine or its container, which a shard may exceed if no node is larger.
     """
+    compute_speed: Annotated[float, Meta(ge=DECLARED_SPEED_MIN, le=DECLARED_SPEED_MAX)] = 1.0
+    """Speed of one slot, relative to the other nodes. At 4, placement expects a shard to take a
+    quarter of its `estimate_s` here.
+    """
     craft: Text = "none"
     """The spacecraft model that simulates this node's battery and radiator: a built-in name, a
     spacecraft file, or `none` for mains power.
@@ -224,7 +229,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     speed: Annotated[float, Meta(gt=0, le=10_000)] = 1.0
     """Rate of the mission clock, in mission seconds per real second. It speeds up the orbits, not
-    computation.
+    computation; see `compute_speed`.
     """
     blobs_max_mb: Annotated[int, Meta(ge=1)] | None = None
     """Disk space for blobs, in MiB. Defaults to half of the space that would be free without

@@ -156,6 +156,7 @@ class LocalDaemonGroup:
             city="" if satellite else site,
             slots=computer.slots,
             memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
+            compute_speed=computer.work_policy().speed,
             craft="none" if craft is None else craft.name,
             **_storage_settings(computer.storage),
         )

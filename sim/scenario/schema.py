@@ -116,7 +116,7 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ground_slots: Slots = 0
     """Number of shards that a ground station can run at a time."""
     speed: Positive = 1.0
-    """Speed at which a node runs shards. At 1, a shard takes its `estimate_s`."""
+    """Speed that a node has and declares. At 1, a shard takes its `estimate_s`."""
     craft: str | SpacecraftTable = "none"
     """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`, a spacecraft file next to
     the scenario, or a table with such a file's keys. `none` is mains power.

@@ -371,6 +371,7 @@ def _load(known: tuple[Beacon, Instant] | None, now: Instant) -> JsonObject:
         "queued": beacon.queued,
         "wait_ms": round(beacon.wait_ns / MILLISECOND, 3),
         "kinds": list(beacon.kinds),
+        "speed": beacon.speed if beacon.slots else None,
         "beacon_age_ms": round((now - issued_at) / MILLISECOND, 3),
     }
 

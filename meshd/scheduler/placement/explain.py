@@ -39,6 +39,8 @@ class RankedCandidate:
     """Whether the node sent a bid. If it did not, it was rated by its load beacon."""
     chosen: bool
     why: str
+    speed: float | None = None
+    """The speed by which the node was rated, or None if the shard was placed without a rating."""
 
 
 def rank_candidates(auction: Auction, index: int) -> list[RankedCandidate]:
@@ -55,7 +57,8 @@ def rank_candidates(auction: Auction, index: int) -> list[RankedCandidate]:
             arrives_ns = int(ends[other]) if ends[other] < NEVER_NS else None
             node = auction.candidates.nodes[other]
             has_bid = other in auction.bids
-            ranked.append(RankedCandidate(node, arrives_ns, has_bid, other == row, why))
+            speed = auction.bids[other].speed if has_bid else float(auction.candidates.speed[other])
+            ranked.append(RankedCandidate(node, arrives_ns, has_bid, other == row, why, speed))
         return ranked
     return []
 

@@ -572,6 +572,10 @@ class ConsideredNode(msgspec.Struct):
     """
     why: str
     """Human-readable reason why the node was or was not chosen."""
+    speed: float | None = None
+    """Compute speed by which the node was rated: the one that it advertised, corrected by its
+    earlier run times. Null if the shard was placed without a rating.
+    """
 
 
 class ExcludedNode(msgspec.Struct):

@@ -135,6 +135,8 @@ class KnownNode(msgspec.Struct):
     """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
     problems: list[NodeProblem] = []
     """The node's problems, as of its latest report."""
+    speed: float | None = None
+    """Compute speed that the node advertises, after any throttling; null if it offers no slots."""
 
 
 class ConnectRequest(Request, frozen=True):

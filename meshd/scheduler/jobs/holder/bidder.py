@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshd.base.waits import Pace
 from meshd.routing.outages import Outages
 from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
+from meshd.scheduler.placement.candidates import NEVER_NS
 from meshd.scheduler.placement.slot_plan import Size, total_size
 from meshd.scheduler.placement.slots import Key, SlotSchedule, SlotTask
 from meshd.scheduler.power.supply import PowerSupply
@@ -29,6 +30,9 @@ STALE_LOAD = (-1, 0.0)
 
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
 """The load beacon of a draining node. It advertises no slots, so that no work is offered."""
+
+REPORTED_WAIT_MAX_NS = NEVER_NS // 4
+"""Longest wait that a node reports. A slow node's queue may exceed what a message can hold."""
 
 REPROPOSE_NS = 4 * SECOND
 """Time after which a victim may propose a shard again that its coordinator has not moved."""
@@ -96,7 +100,7 @@ class Bidder(Generic[Key]):
             begins = now
             code = code or self._supply.shortage
         times = () if code else schedule.free_ns(now, probe.priority, size, self._preemptible(now))
-        free_ns = tuple(max(at, begins - now) for at in times)
+        free_ns = tuple(min(max(at, begins - now), REPORTED_WAIT_MAX_NS) for at in times)
         until = now + probe.hold_ns
         if not code and not schedule.hold(
             scheduler, probe.ask, probe.priority, probe.work_ns, until, size
@@ -121,7 +125,7 @@ class Bidder(Generic[Key]):
                 slots=slots,
                 running=min(slots, schedule.running + round(self.replica_slots)),
                 queued=schedule.waiting,
-                wait_ns=schedule.wait_ns(changed_at),
+                wait_ns=min(schedule.wait_ns(changed_at), REPORTED_WAIT_MAX_NS),
                 speed=speed,
                 kinds=self._idle.kinds,
                 priorities=_priorities_of(schedule.view()[1].values()),
