@@ -30,6 +30,8 @@ JOBS = (
         "the same on a node of release 0.4.0", "protocols:V4_DEADLINE_S_MAX", "s", "no-candidates"
     ),
     Limit("memory that a node offers", "meshd.host:MEMORY_MB_MAX", "MiB", "bad-config"),
+    Limit("compute speed that a node declares", "protocols:DECLARED_SPEED_MAX", "", "bad-config"),
+    Limit("nodes whose speeds a coordinator fits", "meshd.scheduler.placement:FITTED_NODES_MAX"),
     Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
     Limit("ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"),
     Limit(

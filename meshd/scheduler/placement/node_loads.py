@@ -42,7 +42,7 @@ from protocols import abilities
 from protocols.bounds import SPEED_MIN
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 SUSPENDED_NS = 60 * SECOND
 """Time after which an unresponsive node with a known idle load is offered work again.
@@ -129,7 +129,7 @@ class LoadTable:
         has_slot_times = bid.free_ns and bid.ask > self._wide_asks.get(node, -1)
         if has_slot_times and (node in self._reports.loads or self._reports.idle(node)):
             self._search.reassess(node)
-            if (slowness := self.speeds.slowness(node, now)) > 1:  # `assess` corrects it again.
+            if (slowness := self.speeds.slowness(node, now)) != 1:  # `assess` corrects it again.
                 free_ns = tuple(round(each / slowness) for each in bid.free_ns)
                 bid = replace(bid, free_ns=free_ns, speed=bid.speed * slowness)
             self._reports.bids[node] = (now - self.trip_ns(node, now), bid)
@@ -190,12 +190,18 @@ class LoadTable:
         self.reputation.on_wrong(node, now)
 
     def on_ran(
-        self, node: NodeId, sort: Hashable, claimed_ns: Duration, wall_ns: Duration, now: Instant
+        self,
+        node: NodeId,
+        sort: Hashable,
+        claimed_ns: Duration,
+        wall_ns: Duration,
+        now: Instant,
+        job: JobId | None = None,
     ) -> None:
-        """Judge a node's speed by a successful run."""
-        self._search.reassess(node)
+        """Judge the speeds of nodes by a successful run, as `NodeSpeeds.on_finished` does."""
         took_ns = round(wall_ns * self.advertised_speed(node, now))
-        self.speeds.on_finished(sort, claimed_ns, node, took_ns, now)
+        for each in self.speeds.on_finished(sort, claimed_ns, node, took_ns, now, job):
+            self._search.reassess(each)
 
     def on_overtaken(self, node: NodeId, ran_ns: Duration, took_ns: Duration, now: Instant) -> None:
         """Judge a node's speed by a backup copy that has won, as `NodeSpeeds` does."""
@@ -289,11 +295,14 @@ class LoadTable:
         return round(wall_ns * self.advertised_speed(node, now) / self.speeds.slowness(node, now))
 
     def corrected(self, node: NodeId, bid: Bid, now: Instant) -> Bid:
-        """Return a bid as its node would have made it if it knew how slow it is."""
+        """Return a bid as its node would have made it if it knew its true speed."""
         slowness = self.speeds.slowness(node, now)
         if slowness == 1:
             return bid
-        free_ns = tuple(min(round(each * slowness), NEVER_NS // 4) for each in bid.free_ns)
+        beacon = self.beacon_of(node, now)
+        # A node with a battery may be waiting for the sun, which no speed brings forward.
+        factor = max(1.0, slowness) if beacon and beacon.power else slowness
+        free_ns = tuple(min(round(each * factor), NEVER_NS // 4) for each in bid.free_ns)
         return replace(bid, free_ns=free_ns, speed=max(SPEED_MIN, bid.speed / slowness))
 
     def delay_between(self, table: CandidateTable, now: Instant) -> DelayBetween:
@@ -499,9 +508,9 @@ class LoadTable:
         elif sent := self._sent_since(since, node, now):
             busy += len(sent)
             if busy >= beacon.slots:
-                wait_ns += sum(sent) // beacon.slots
+                wait_ns += min(int(sum(sent) / beacon.speed) // beacon.slots, NEVER_NS // 4)
         slowness = self.speeds.slowness(node, now)
-        if slowness > 1 and not is_away:
+        if slowness != 1 and not is_away:
             wait_ns = min(round(wait_ns * slowness), NEVER_NS // 4)
         power = beacon.power
         light = ALWAYS_SUNLIT

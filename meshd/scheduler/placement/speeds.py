@@ -1,9 +1,10 @@
-"""Learns which nodes are slower than they say, by comparing their runs with those of their peers.
+"""Learns which nodes are faster or slower than they say, by comparing their runs with their peers'.
 
 A run time is measured as a multiple of the submitter's estimate, at the speed that the node
-advertises. A node counts as slow after two runs in a row that lie far outside the times of the same
-type of work on other nodes, or after a backup copy has overtaken it. The finding fades, and a run
-at the usual speed ends it.
+advertises. `SpeedFit` finds lasting differences in many noisy runs. A sudden slowdown cannot wait
+for that, so a node also counts as slow after two runs in a row that lie far outside the times of
+the same type of work on other nodes, or after a backup copy has overtaken it. That finding fades,
+and a run at the usual speed ends it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from collections.abc import Hashable
 from typing import NamedTuple
 
 from meshd.scheduler.placement.estimates import SORTS_MAX
-from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+from meshd.scheduler.placement.speed_fit import RUN_MIN_NS, SpeedFit
+from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId
 
 RUNS_KEPT = 32
 """Number of the latest runs of each type of work with which a run is compared."""
@@ -64,7 +66,7 @@ class _Run(NamedTuple):
 
 
 class NodeSpeeds:
-    """Tracks the factor by which each node is slower than it advertises."""
+    """Tracks the factor by which each node takes longer than its advertised speed implies."""
 
     def __init__(self) -> None:
         self._runs: dict[Hashable, deque[_Run]] = {}
@@ -75,9 +77,19 @@ class NodeSpeeds:
         self._suspected: dict[NodeId, float] = {}
         """The slowness of the latest run of each node whose latest run was slow."""
         self._slow: dict[NodeId, Slowness] = {}
+        self.fit = SpeedFit()
 
     def slowness(self, node: NodeId, now: Instant) -> float:
-        """Return the factor, at least 1, by which a node is slower than it advertises."""
+        """Return the factor by which a node is slower than it advertises; below 1 if faster."""
+        factor = self.fit.factors.get(node, 1.0)
+        return factor * self._slowdown(node, now) if node in self._slow else factor
+
+    def is_much_slower(self, node: NodeId, other: NodeId, now: Instant) -> bool:
+        """Return whether `node` falls much further short of its advertised speed than `other`."""
+        return self.slowness(node, now) >= SLOWNESS_MIN * self.slowness(other, now)
+
+    def _slowdown(self, node: NodeId, now: Instant) -> float:
+        """Return the factor, at least 1, by which a node has fallen behind its fitted speed."""
         slow = self._slow.get(node)
         if slow is None:
             return 1.0
@@ -90,8 +102,12 @@ class NodeSpeeds:
         return self._estimates_kept >= (RUNS_KEPT if self._estimates_missed else PEERS_MIN)
 
     def usual(self, sort: Hashable, claimed_ns: Duration, node: NodeId | None) -> UsualRun | None:
-        """Return how long such a shard takes on nodes other than `node`, or None if unknown."""
-        ratios = sorted(ratio for other, ratio in self._runs.get(sort, ()) if other != node)
+        """Return how long such a shard should take on `node`, going by the others, or None."""
+        factors = self.fit.factors
+        runs = self._runs.get(sort, ())
+        ratios = sorted([ratio / factors.get(other, 1.0) for other, ratio in runs if other != node])
+        if node in factors:
+            claimed_ns = round(claimed_ns * factors[node])
         if not ratios:
             return None
         last = len(ratios) - 1
@@ -104,36 +120,80 @@ class NodeSpeeds:
         return UsualRun(round(median * claimed_ns), slow_ns, len(ratios))
 
     def on_finished(
-        self, sort: Hashable, claimed_ns: Duration, node: NodeId, took_ns: Duration, now: Instant
-    ) -> None:
-        """Judge a node by a successful run, whose time is normalized by its advertised speed."""
+        self,
+        sort: Hashable,
+        claimed_ns: Duration,
+        node: NodeId,
+        took_ns: Duration,
+        now: Instant,
+        job: JobId | None = None,
+    ) -> list[NodeId]:
+        """Judge a node by a successful run, whose time is normalized by its advertised speed.
+
+        Args:
+            job: The job with whose other runs the fit compares this one, as jobs of one type may
+                differ more than nodes do. None compares it with recent runs that name no job.
+
+        Returns:
+            The nodes whose slowness may have changed.
+        """
         if claimed_ns <= 0 or took_ns <= 0:
-            return
+            return []
+        changed = [node]
+        group = (job or now // FADE_NS, sort)
         is_judged = took_ns > EXCESS_MIN_NS or node in self._slow or node in self._suspected
         usual = self.usual(sort, claimed_ns, node) if is_judged else None
         if usual is not None and usual.peers >= PEERS_MIN:
             if took_ns > usual.slow_ns:
                 self._on_slow_run(node, took_ns / max(1, usual.median_ns), usual.median_ns, now)
-                return
-            self.forget(node)
+                if not self.fit.factors and node not in self._slow:  # Its peers may be fast.
+                    changed += self._fit_run(node, group, claimed_ns, took_ns)
+                return changed
+            self._acquit(node)
+        if took_ns >= RUN_MIN_NS and node not in self._slow:
+            changed += self._fit_run(node, group, claimed_ns, took_ns)
         runs = self._runs.pop(sort, None) or deque(maxlen=RUNS_KEPT)
-        runs.append(_Run(node, took_ns / claimed_ns / self.slowness(node, now)))
+        runs.append(_Run(node, took_ns / claimed_ns / self._slowdown(node, now)))
         is_missed = runs[-1].ratio > SLOWNESS_MIN and took_ns > claimed_ns + EXCESS_MIN_NS
         self._estimates_kept = 0 if is_missed else self._estimates_kept + 1
         self._estimates_missed |= is_missed
         self._runs[sort] = runs
         if len(self._runs) > SORTS_MAX:
             del self._runs[next(iter(self._runs))]
+        return changed
 
     def on_overtaken(self, node: NodeId, ran_ns: Duration, took_ns: Duration, now: Instant) -> None:
         """Judge a node that had run a shard for `ran_ns` when a backup finished it in `took_ns`."""
+        ran_ns = round(ran_ns / self.fit.factors.get(node, 1.0))
         if ran_ns > max(SLOWNESS_MIN * took_ns, took_ns + EXCESS_MIN_NS):
-            factor = max(ran_ns / max(1, took_ns), self.slowness(node, now))
+            factor = max(ran_ns / max(1, took_ns), self._slowdown(node, now))
             self._suspected[node] = factor
             self._convict(node, factor, took_ns, now)
 
     def forget(self, node: NodeId) -> None:
         """Take a node to be as fast as it says."""
+        self._acquit(node)
+        self.fit.forget(node)
+
+    def _fit_run(
+        self, node: NodeId, group: Hashable, claimed_ns: Duration, took_ns: Duration
+    ) -> list[NodeId]:
+        """Add a run to the fit, and return the nodes whose slowness may have changed.
+
+        When fast nodes are first found, those that only seemed slow beside them are acquitted.
+        """
+        before = self.fit.factors
+        self.fit.add(node, group, claimed_ns, took_ns)
+        factors = self.fit.factors
+        if factors is before:
+            return []
+        explained = SLOWNESS_MIN / min(factors.values()) if factors and not before else 0
+        acquitted = [other for other, factor in self._suspected.items() if factor < explained]
+        for other in acquitted:
+            self._acquit(other)
+        return [*before, *factors, *acquitted]
+
+    def _acquit(self, node: NodeId) -> None:
         self._suspected.pop(node, None)
         self._slow.pop(node, None)
 
