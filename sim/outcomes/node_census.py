@@ -11,11 +11,12 @@ import numpy as np
 from meshd.core.roster import Roster
 from meshd.node.node import Node
 from meshd.orbits.contacts import ContactPlan
+from meshd.routing.directory import Directory
 from meshd.scheduler.power.solar_supply import SolarSupply
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
-from sim.outcomes.samples import Census, Pair, charge_and_temperature, known_share
+from sim.outcomes.samples import Census, Pair, charge_and_temperature
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,7 +44,7 @@ class NodeCensus:
         self._supplies: dict[int, SolarSupply] = {}
         self._learned_at: dict[int, Instant] = {}
         self._links = _LinkCount(simulator.plan, cables, self._nodes)
-        self._knowledge = _Knowledge(self._hosts)
+        self._knowledge = _Knowledge()
 
     def take(self, now: Instant) -> Census:
         """Return the census at `now`, which must not be earlier than the previous one."""
@@ -158,37 +159,45 @@ class _LinkCount:
 
 
 class _Knowledge:
-    """Tracks which nodes each running node has not heard of, for `known_share`."""
+    """Keeps a running count of the pairs of running nodes in which one knows the other."""
 
-    def __init__(self, hosts: Sequence[Host]) -> None:
-        self._hosts = hosts
-        self._everyone: frozenset[NodeId] = frozenset()
-        self._is_whole: dict[Roster, bool] = {}
-        """Whether a roster lists everyone, so that its nodes need no comparison of their own."""
-        self._unknown: dict[NodeId, frozenset[NodeId]] = {}
-        self._share = 1.0
+    def __init__(self) -> None:
+        self._running: dict[NodeId, Directory] = {}
+        self._known: dict[NodeId, int] = {}
+        """The number of other running nodes that each running node knows."""
+        self._total = 0
+        self._listed: dict[Roster, int] = {}
+        """The number of running nodes in each roster, which its users need not count again."""
 
     def update(self, changed: Sequence[Host]) -> float:
         """Return the `known_share` of the running nodes, given the hosts that have changed."""
-        if len(self._everyone) != len(self._hosts):
-            self._everyone = frozenset(host.id for host in self._hosts)
-            self._is_whole.clear()
-            changed = self._hosts
-        is_stale = False
         for host in changed:
-            unknown = None if host.node is None else self._unknown_to(host.node)
-            is_stale |= unknown != self._unknown.pop(host.id, None)
-            if unknown is not None:
-                self._unknown[host.id] = unknown
-        if is_stale:
-            self._share = known_share(self._unknown)
-        return self._share
+            self._total -= self._known.pop(host.id, 0)
+        for host in changed:
+            if step := (host.node is not None) - (host.id in self._running):
+                self._on_start_or_stop(host.id, step)
+            _keep(self._running, host.id, None if host.node is None else host.node.router.directory)
+        for host in changed:
+            if host.node is not None:
+                self._known[host.id] = self._count_known(host.id)
+                self._total += self._known[host.id]
+        pairs = len(self._running) * (len(self._running) - 1)
+        return 1.0 - (pairs - self._total) / pairs if pairs else 1.0
 
-    def _unknown_to(self, node: Node) -> frozenset[NodeId]:
-        directory = node.router.directory
+    def _on_start_or_stop(self, node: NodeId, step: int) -> None:
+        """Add `step`, which is 1 or -1, to the counts of the unchanged nodes that know `node`."""
+        self._listed.clear()
+        for other in self._known:
+            if node in self._running[other].members:
+                self._known[other] += step
+                self._total += step
+
+    def _count_known(self, node: NodeId) -> int:
+        directory = self._running[node]
         roster = directory.roster
-        if roster not in self._is_whole:
-            self._is_whole[roster] = self._everyone <= roster.members.keys()
-        if self._is_whole[roster]:
-            return frozenset()
-        return directory.unknown_among(self._everyone) - {node.config.node}
+        running = self._running.keys()
+        if roster not in self._listed:
+            self._listed[roster] = len(running & roster.members.keys())
+        learned = running & directory.unlisted.keys()
+        twice = roster.members.keys() & learned
+        return self._listed[roster] + len(learned) - len(twice) - (node in directory.members)
