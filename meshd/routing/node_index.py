@@ -41,6 +41,10 @@ class LayeredMap(ChainMap[K, V]):
         own, shared = self.maps
         return key in own or key in shared
 
+    def __len__(self) -> int:
+        own, shared = self.maps
+        return len(shared) + len(own) - len(own.keys() & shared.keys())
+
     def __getitem__(self, key: K) -> V:
         own, shared = self.maps
         return own[key] if key in own else shared[key]

@@ -4,4 +4,5 @@
 statements are pushed or announced to each neighbour (`peer.py`), and announced ones are pulled
 (`want_list.py`). `anti_entropy.py` compares digests with neighbours to repair any remaining
 differences, and `reannouncements.py` repairs the updates that a lattice leaves out of digests.
+`beacon_reach.py` limits how far and how fast load reports travel.
 """

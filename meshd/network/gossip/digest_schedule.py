@@ -98,6 +98,10 @@ class DigestSchedule:
         self._doubted_at = now
         self._eager_until = now + EAGER_NS
 
+    def is_before_round(self, at: Instant) -> bool:
+        """Return whether no round can be due by this time, which is cheaper than `round_at`."""
+        return self._next_round is None or at < self._next_round
+
     def round_at(self, *chores: Instant | None) -> Instant | None:
         """Return the time of the next round with a digest, or at which one of the chores is due."""
         if self._next_round is None:

@@ -38,6 +38,7 @@ from meshd.core.roster import Roster, StatementEntry, decode_entry
 from meshd.core.trust.revoked_certificates import KnownRevocations
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.anti_entropy import AntiEntropy
+from meshd.network.gossip.beacon_reach import BeaconReach, relay_wait_ns
 from meshd.network.gossip.digest_schedule import DigestSchedule
 from meshd.network.gossip.link_state_pacing import LinkStatePacing
 from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
@@ -182,6 +183,7 @@ class Gossip:
         """This node's latest beacon and its date, if it waits for a link before it is signed."""
         self._wants = WantList(local_health)
         self._anti_entropy = AntiEntropy(me, self._table, self._wants)
+        self._reach = BeaconReach()
         self._pacing = LinkStatePacing()
         self._sequence = self._reserved = self._first_sequence = 0
         self._duplicate_after: Instant = 0
@@ -307,7 +309,7 @@ class Gossip:
                 return []
 
     def next_deadline(self) -> Instant | None:
-        earliest = self._round_at()
+        earliest = None
         times = [
             self._wants.next_deadline(),
             self._anti_entropy.next_deadline(),
@@ -319,7 +321,10 @@ class Gossip:
         for at in times:
             if at is not None and (earliest is None or at < earliest):
                 earliest = at
-        return earliest
+        if earliest is not None and self._digests.is_before_round(earliest):
+            return earliest
+        at = self._round_at()
+        return earliest if at is None or (earliest is not None and earliest < at) else at
 
     def _round_at(self) -> Instant | None:
         """Return the time of the next round that has a digest or any other chore."""
@@ -332,7 +337,8 @@ class Gossip:
         for _, peer in sorted(self._peers.items()):
             effects += peer.due(self._table, now)
         chosen = []
-        if any(at is not None and at <= now for at in (self._round_at(), self._renew_at)):
+        round_at = None if self._digests.is_before_round(now) else self._round_at()
+        if any(at is not None and at <= now for at in (round_at, self._renew_at)):
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
             effects += self._updates.hold_round(now)
@@ -375,7 +381,9 @@ class Gossip:
         if (
             unchanged
             and not event.anew
-            and (roster.holds(self._me, event.body) or self._is_implied(event.body))
+            and (
+                roster.holds(self._me, event.body) or event.body == self._table.idle_load(self._me)
+            )
         ):
             return [StatementAccepted(self._me, event.body, now)]  # every node already knows it
         if type(event.body) is Beacon and may_wait and not self._peers:
@@ -387,7 +395,10 @@ class Gossip:
         self._sequence += 1
         statement = Statement(self._me, self._sequence, now, self._scope.ttl_ns(body, ttl_ns), body)
         entry = decode_entry(sign(statement, self._signer))
-        self._store(replace(entry, hops=self._scope.hop_limit(body)), now)
+        if isinstance(body, Beacon):
+            self._reach.on_own(body, self._table.idle_load(self._me), now)
+        hops = self._scope.hop_limit(body, stays_near=self._reach.stays_near(now))
+        self._store(replace(entry, hops=hops), now)
         self._rows += self._saved.keep(entry, neighbour=False)
         return [*self._reserve(), accepted_signal(statement)]
 
@@ -427,14 +438,6 @@ class Gossip:
             return []
         verify(entry.record, statement, self._verifier)
         return [] if self._refusal(statement, now) else self._on_own_manifest(entry, known, now)
-
-    def _is_implied(self, body: Body) -> bool:
-        """Return whether `body` equals the idle beacon that this node's presence already
-        contains.
-        """
-        entry = self._table.get(tag_of(self._me, KINDS[Presence]))
-        presence = entry.statement.body if entry else None
-        return isinstance(presence, Presence) and presence.idle == body
 
     def _renew(self, now: Instant) -> list[Effect]:
         """Republish this node's statements that have passed half their time to live."""
@@ -583,16 +586,16 @@ class Gossip:
     ) -> list[Effect]:
         """Handle a received statement that does not supersede the stored one, `known`.
 
-        In a neighbourhood, a copy that has come by a shorter path is passed on again, because no
+        Under a hop limit, a copy that has come by a shorter path is passed on again, because no
         digest would bring it to the nodes that the first copy had too few hops left for.
         """
         if entry.tag == self._manifest_tag and known.mark != entry.mark:
             return self._on_older_manifest(node, entry, known, now)
-        if self._scope.is_local and known.mark == entry.mark:
+        if known.hops < HOPS_EVERYWHERE and known.mark == entry.mark:
             hops = min(hops, self._scope.hops - 1)
             if hops > known.hops:
                 self._store(replace(known, hops=hops), now, (node,))
-            if hops + 2 < known.hops < HOPS_EVERYWHERE:
+            if hops + 2 < known.hops:
                 return []  # our queued copy has more hops left than the neighbour's own
         if node in self._peers:
             self._peers[node].on_stale(entry, known, now)
@@ -621,6 +624,8 @@ class Gossip:
         self._sequence = max(self._sequence, statement.sequence)
         if statement.issued_at > now + FUTURE_MAX_NS:  # It was signed under a wrong clock.
             statement = replace(statement, issued_at=max(0, self._started_at - 1))
+        if isinstance(statement.body, Beacon):
+            self._reach.on_own(statement.body, self._table.idle_load(self._me), now)
         restored = accepted_signal(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
@@ -688,9 +693,10 @@ class Gossip:
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
         if give := isinstance(body, self._scope.kinds) or author == self._me or is_rival:
-            wait_ns = self._local_health.scale_wait(
-                min(wait_ns, FLUSH_NS), BEACON_WAIT_MAX_NS * is_beacon
-            )
+            wait_ns = min(wait_ns, FLUSH_NS)
+            if isinstance(body, Beacon) and author != self._me:
+                wait_ns = relay_wait_ns(body, now)
+            wait_ns = self._local_health.scale_wait(wait_ns, BEACON_WAIT_MAX_NS * is_beacon)
         for node, peer in self._peers.items() if entry.hops else ():
             if node in holders:
                 peer.mark_known(entry.tag)

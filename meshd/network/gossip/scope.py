@@ -6,18 +6,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from meshd.network.gossip.beacon_reach import BEACON_HOPS, ROUTINE_HOPS, has_horizon
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
 from protocols.types import MINUTE, Duration, NodeId
-
-BEACON_HOPS = 8
-"""Hop limit of beacons (load reports), which matter only to nodes near enough to send work.
-
-Eight hops reach about 144 nodes in a grid.
-"""
 
 NEIGHBOURHOOD_TTL_NS = 10 * MINUTE
 """Longest time to live of a statement that is gossiped only within a neighbourhood.
@@ -43,14 +38,22 @@ class GossipScope:
 
     `is_near` says whether its author is a neighbour of this node.
     """
+    has_horizon: Callable[[], bool] = lambda: False
+    """Tells whether the mesh is so large that routine beacons stop after `ROUTINE_HOPS`."""
 
     @property
     def is_local(self) -> bool:
         """Whether nodes know only their neighbourhood, and forget the nodes that leave it."""
         return Presence in self.kinds
 
-    def hop_limit(self, body: Body) -> int:
-        """Return the hop limit with which this node publishes a statement."""
+    def hop_limit(self, body: Body, *, stays_near: bool = False) -> int:
+        """Return the hop limit with which this node publishes a statement.
+
+        Args:
+            stays_near: Whether distant nodes can do without this node's latest beacon.
+        """
+        if stays_near and isinstance(body, Beacon) and self.has_horizon():
+            return ROUTINE_HOPS
         return self.hops if isinstance(body, self.kinds) else HOPS_EVERYWHERE
 
     def ttl_ns(self, body: Body, wanted_ns: Duration) -> Duration:
@@ -69,7 +72,9 @@ WHOLE_MESH = GossipScope()
 def scope_of(router: Router) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:
-        return GossipScope(relays_beacon=partial(_relays_beacon, router))
+        return GossipScope(
+            relays_beacon=partial(_relays_beacon, router), has_horizon=partial(has_horizon, router)
+        )
     kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule, HealthReport)
     ttl_ns = router.pace.stretch(NEIGHBOURHOOD_TTL_NS)
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)

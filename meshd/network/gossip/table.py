@@ -61,6 +61,12 @@ class StatementTable:
         presence = entry.statement.body if entry else None
         return presence.features if isinstance(presence, Presence) else ()
 
+    def idle_load(self, node: NodeId) -> Beacon | None:
+        """Return the idle load in a node's presence, or None if it is unknown."""
+        entry = self.get(tag_of(node, KINDS[Presence]))
+        presence = entry.statement.body if entry else None
+        return presence.idle if isinstance(presence, Presence) else None
+
     def sequence(self, tag: int) -> int:
         """Return the sequence number of the statement with this tag, or 0 if there is none."""
         entry = self.get(tag)

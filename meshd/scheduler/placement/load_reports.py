@@ -114,6 +114,15 @@ class LoadReports:
         made_at, bid = entry
         return with_bid(beacon, bid), made_at
 
+    def has_reported(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node's current load comes from a beacon or a bid, not from a default."""
+        if node in self.bids and now - self.bids[node][0] < BID_AGE_MAX_NS:
+            return True
+        load = self.loads.get(node)
+        if load is None or (load.beacon, load.issued_at) == self.idle(node):
+            return False
+        return self._fresh(node, load, now) is not None
+
     def last_said(self, node: NodeId, now: Instant) -> tuple[Beacon, Instant] | None:
         """Return a node's latest load and its time, however old it is."""
         load = self.loads.get(node)

@@ -28,6 +28,7 @@ from meshd.scheduler.placement.candidates import (
 )
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.horizon import LoadHorizon
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS
 from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS, LoadReports
 from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
@@ -66,6 +67,7 @@ class LoadTable:
         self._own_kinds = own_kinds
         """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
         self._reports = LoadReports(router)
+        self._horizon = LoadHorizon(me, router, self._reports)
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
@@ -388,7 +390,8 @@ class LoadTable:
                 the nearest nodes are saturated or a link is congested.
         """
         self._search.set_delays(self._delays_for(kind, sink, now))
-        return list(islice(self._search.able(now), count or self._search.count(now)))
+        nearest = list(islice(self._search.able(now), count or self._search.count(now)))
+        return self._horizon.with_local_mean(nearest, self._bookings, now)
 
     def candidates_in_contact(self, kind: str, now: Instant, count: int) -> list[Candidate]:
         """Return up to `count` of the `candidates`, without assessing any that is behind a gap."""
@@ -571,12 +574,13 @@ class LoadTable:
         A shard is listed once for each slot that it occupies.
 
         If the node has a known idle load it may never send another beacon, so these shards stop
-        counting after `BEACON_AGE_MAX_NS`.
+        counting after `BEACON_AGE_MAX_NS`. Beyond the horizon, they count until they end.
         """
         load = self._reports.loads.get(node)
         if load is None or not load.sent:
             return []
-        lasts_ns = BEACON_AGE_MAX_NS if self._reports.idle(node) else now
+        would_report = self._reports.idle(node) and not self._horizon.is_beyond(node, now)
+        lasts_ns = BEACON_AGE_MAX_NS if would_report else now
         booked = self._bookings.get(node, {})
         return [
             estimate

@@ -25,6 +25,7 @@ from meshd.core import (
 )
 from meshd.network.gossip import anti_entropy, peer, want_list
 from meshd.network.gossip import gossip as limits
+from meshd.network.gossip.beacon_reach import BEACON_TICK_NS
 from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
@@ -172,7 +173,7 @@ def test_beacons_go_a_few_hops_and_are_in_no_digest() -> None:
         machine = gossip(A)
         machine.handle(LinkReady(LinkId(2), C, True, 0), T0)
         machine.handle(MessageReceived(LINK, B, Records((signed,), hops)), T0)
-        assert sent(machine.handle(TimerFired(), T0 + RELAY_NS)) == relayed
+        assert sent(machine.handle(TimerFired(), T0 + BEACON_TICK_NS)) == relayed
         assert machine.view() == (read(signed),)
         greeting = sent(machine.handle(LinkReady(LINK, B, True, 0), T0))
         assert greeting[-1] == (LINK, Digest((Span(0, 0, 0, 0),)))
@@ -191,7 +192,7 @@ def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: 
     give(machine, sign(neighbour, modelled_signer(C)), sender=C)
     batch = Records((far, spent, near), 7, bytes([3, 0]))  # The last record has the common limit.
     machine.handle(MessageReceived(LINK, B, batch), T0)
-    relayed = [message for _, message in sent(machine.handle(TimerFired(), T0 + RELAY_NS))]
+    relayed = [message for _, message in sent(machine.handle(TimerFired(), T0 + BEACON_TICK_NS))]
     if feature == V6:
         assert relayed == [Records((far, near), 6, bytes([2, 6]))]
     else:
