@@ -31,7 +31,7 @@ from meshd.network.blobs.turns import Rank, shared_link
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
-from protocols.types import SECOND, Cid, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.flow_arcs import Arc, FlowArcs, Subflow
 from sim.engine.host import Host
 from sim.engine.medium import Medium
@@ -148,6 +148,10 @@ class BlobFlows:
         """The rate of each arc that flows cross, in bytes per nanosecond."""
         self._moved_at = simulator.now
         self._step_at: Instant | None = None
+        self.tick_ns: Duration = 1
+        """Time to whose multiples steps are delayed. Each step visits every flow, so a longer tick
+        saves CPU time among many flows. Each of them starts and ends up to a tick late.
+        """
         self.moved_bytes = 0
         """Total size of the pieces and the whole transfers that flows have delivered."""
 
@@ -190,6 +194,7 @@ class BlobFlows:
             self._step_by(self._simulator.now)
 
     def _step_by(self, at: Instant) -> None:
+        at += -at % self.tick_ns
         if self._step_at is None or at < self._step_at:
             self._step_at = at
             self._simulator.schedule(at, self._step, (at,))
