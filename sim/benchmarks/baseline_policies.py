@@ -241,7 +241,7 @@ class ProbingPolicy(PlacementPolicy):
             if node in free:
                 times = free[node]
                 begin = max(times[0], now)
-                times[0] = begin + round(shard.estimate_ns / self._run.hosts[node].speed)
+                times[0] = begin + round(shard.estimate_ns / self._run.work_policies[node].speed)
                 times.sort()
             self._run.offer(shard, home, node, now)
 
@@ -251,7 +251,7 @@ class ProbingPolicy(PlacementPolicy):
         """Estimate when a shard would finish on `node`, from the probe replies in `free`."""
         ready = now + 3 * self._run.mesh.delays[home][node]
         begin = max(free[node][0] if node in free else now, ready)
-        return begin + round(shard.estimate_ns / self._run.hosts[node].speed)
+        return begin + round(shard.estimate_ns / self._run.work_policies[node].speed)
 
 
 class PowerOfTwoChoices(ProbingPolicy):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from heapq import nsmallest
 from itertools import pairwise
 
 import numpy as np
@@ -16,6 +17,7 @@ from numpy.typing import NDArray
 
 from meshd.orbits.sky.hypatia_presets import HYPATIA_CITIES
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from meshd.scheduler.jobs.guardian.replicator import REPLICAS
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 from sim.engine.random_streams import random_fraction
 
@@ -96,6 +98,18 @@ class ConstellationSnapshot:
         """Return the time that a message sent now from `home` takes to reach each node."""
         delays: NDArray[np.int64] = self.delay_ns[home]
         return delays
+
+    def next_contact(self, node: int, at: Instant) -> Instant:
+        """Return the first time from `at` on at which a node has a link."""
+        return at
+
+    def guardians_of(self, home: int) -> list[int]:
+        """Return the nodes that copy the files of a job that is submitted at `home`."""
+        others = (node for node in self._always_in_contact() if node != home)
+        return nsmallest(REPLICAS - 1, others, key=self.delays[home].__getitem__)
+
+    def _always_in_contact(self) -> Sequence[int]:
+        return range(self.satellites)
 
     def in_contact(self, now: Instant) -> Sequence[int]:
         """Return the nodes that can exchange messages without waiting for a pass."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import cast
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -13,40 +13,42 @@ import protocols
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadOffered
-from meshd.core.roster import Member
-from meshd.orbits.contacts.plan import Contact
-from meshd.routing.blob_holders import BlobHolders
-from meshd.routing.directory import Directory
-from meshd.routing.link_load import LinkLoad
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.node_index import NodeIndex
+from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.trust import Trust
 from meshd.routing.outages import Outages
-from meshd.routing.route_cache import Delays
-from meshd.routing.router import PredictedHop, Prediction, Router
-from meshd.scheduler.jobs.holder.stealing import VICTIMS_MAX, choose_victim
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.holder.admission import ShardAdmission
+from meshd.scheduler.jobs.holder.bidder import Bidder
+from meshd.scheduler.jobs.holder.stealing import SEARCH_GAP_NS, VICTIMS_MAX, choose_victim
 from meshd.scheduler.placement.auction import PATIENCE_NS
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
-from meshd.scheduler.placement.candidates import MAINS, NEVER_NS
+from meshd.scheduler.placement.candidates import MAINS
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.placement.slot_plan import ONE_SLOT
+from meshd.scheduler.placement.slots import SlotSchedule
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.forward import TransferHint
-from protocols.job import Bid, Probe
+from protocols.job import Bid, Probe, Steal
 from protocols.jobspec import JobSpec, Kind, ShardSpec
-from protocols.record import Beacon
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
-from sim.benchmarks.constellation import RATE_BPS, sending_ns
-from sim.benchmarks.placement_run import PROGRAM, PlacementPolicy, PlacementRun
+from sim.benchmarks.beacon_spread import BeaconSpread, IssuedBeacon
+from sim.benchmarks.frozen_router import (
+    FrozenRouter,
+    GivenSunlight,
+    frozen_plan,
+    load_plan,
+    name_of,
+)
+from sim.benchmarks.placement_run import PROGRAM, PlacementPolicy, PlacementRun, ShardAttempt
 from sim.benchmarks.workloads import BenchmarkJob, BenchmarkShard
+from sim.engine.identity import modelled_verifier
 from sim.engine.random_streams import random_stream
 
 KIND: Kind = "onnx"
 """Job kind that every benchmark shard has and every satellite supports."""
-
-CONTACT = Contact(0, 0, NEVER_NS, RATE_BPS)
-"""A permanent contact at the benchmark's link rate, reported to `LinkLoad` for any neighbour."""
 
 SPANS_MAX = 10
 """Multiple of a workload's length after which a user's rule must have placed every shard."""
@@ -58,64 +60,6 @@ The limit is the end of the warm-up if that is sooner.
 """
 
 
-class RouterStub:
-    """A stand-in for a satellite's router in a frozen network, with only what placement needs."""
-
-    plan_end = None
-    required_features: frozenset[str] = frozenset()
-
-    def __init__(self, run: PlacementRun, home: int, names: list[NodeId]) -> None:
-        self._run = run
-        self._home = home
-        self._names = names
-        self.plan = None
-        self.geometry = run.geometry
-        self.directory = self
-        """The stub also answers the questions that placement asks of the directory."""
-        self.members: dict[NodeId, Member] = {}
-        self.link_load = LinkLoad(lambda node, now: CONTACT)
-        self.thin_links: dict[tuple[NodeId, NodeId], int] = {}
-        self.blob_holders = BlobHolders()
-        self.local_health = LocalHealth()
-        self.outages = Outages(names[home])
-        self._delays: dict[NodeId, Delays] = {}
-
-    supports = Directory.supports
-    lacking = Directory.lacking
-
-    def delays_from(self, node: NodeId, now: Instant) -> Delays:
-        if node not in self._delays:
-            vertex = {name: place for place, name in enumerate(self._names)}
-            index = NodeIndex(vertex, dict(enumerate(self._names)), frozenset())
-            self._delays[node] = Delays(index, self._run.mesh.delay_ns[int(node)], 0)
-        return self._delays[node]
-
-    def predict(self, source: NodeId, target: NodeId, at: Instant) -> Prediction:
-        arrives_at = self._run.mesh.arrival(int(source), int(target), at)
-        return Prediction(at, source, (PredictedHop(target, at, arrives_at),))
-
-    def transfer_arrival(
-        self, source: NodeId, target: NodeId, at: Instant, size_bytes: int
-    ) -> Instant:
-        return self.predict(source, target, at).arrive + sending_ns(size_bytes)
-
-    def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
-        hop = int(self._run.mesh.tree(self._home)[1][int(node)])
-        return None if hop == self._home else self._names[hop]
-
-    def site(self, node: NodeId) -> int:
-        return int(node)
-
-    @property
-    def suspects(self) -> set[NodeId]:
-        """The failed satellites whose failure this satellite has learned of by now."""
-        run = self._run
-        home = self._home
-        return {
-            self._names[node] for node in run.dead if run.now >= run.failure_known_at(home, node)
-        }
-
-
 class SubmitterBroker(ResourceBroker):
     """The daemon's broker at a node that submits jobs, fed with the benchmark's beacons."""
 
@@ -124,7 +68,8 @@ class SubmitterBroker(ResourceBroker):
     ) -> None:
         self._run = run
         self._home = home
-        self._names = names = [NodeId(str(node)) for node in range(len(run.hosts))]
+        self._directory = router.directory
+        self._names = names = [name_of(node) for node in range(len(run.hosts))]
         self.loads = LoadTable(names[home], router, (KIND,))
         costs = TransferCosts(names[home], router)
         rng = random_stream(run.seed, "judge", "auctions", home)
@@ -134,36 +79,47 @@ class SubmitterBroker(ResourceBroker):
         super().__init__(
             names[home], self.loads, constraints, costs, rng, REAL_TIME, own, estimates
         )
-        for name, host in zip(names, run.hosts, strict=True):
-            idle = Beacon(host.slots, 0, 0, 0, host.speed, (KIND,))
-            self.loads.set_idle_beacon(name, idle, 0)  # a daemon learns this from presence records
-        self._newest = np.full(len(names), -1)
+        for name, policy in zip(names, run.work_policies, strict=True):
+            self.loads.set_idle_beacon(name, policy.idle, 0)  # A daemon has it from a presence.
+        self._newest: list[IssuedBeacon | None] = [None] * len(names)
 
-    def read_beacons(self, now: Instant, uses_power: bool) -> None:
-        """Update the load table with the newest beacons that have arrived since the last call."""
+    def read_gossip(self, beacons: BeaconSpread, now: Instant, uses_power: bool) -> None:
+        """Take in the failures and the newest beacons that have arrived since the last call."""
         run = self._run
-        numbers = run.latest_beacons(self._home, now)
-        for node in np.flatnonzero(numbers > self._newest).tolist():
-            number = int(numbers[node])
-            wait, busy, speed, power = run.beacon_of(node, number)
-            if power is not None and not uses_power:
-                power = replace(power, charge=MAINS.charge, temperature_k=MAINS.temperature_k)
-            slots = run.hosts[node].slots
-            running = min(busy, slots)
-            beacon = Beacon(slots, running, busy - running, wait, speed, (KIND,), power)
-            self.loads.on_beacon(self._names[node], beacon, number * run.period_ns)
-        self._newest = numbers
+        failed = (node for node in run.dead if now >= run.failure_known_at(self._home, node))
+        self._directory.verdicts = {self._names[node]: "suspect" for node in failed}
+        for node, known in enumerate(self._newest):
+            issued = beacons.heard(self._home, node)
+            if issued is None or issued is known:
+                continue
+            self._newest[node] = issued
+            beacon = issued.beacon
+            if beacon.power is not None and not uses_power:
+                power = replace(
+                    beacon.power, charge=MAINS.charge, temperature_k=MAINS.temperature_k
+                )
+                beacon = replace(beacon, power=power)
+            self.loads.on_beacon(self._names[node], beacon, issued.issued_at)
+
+    def on_ran(self, shard: BenchmarkShard, node: NodeId, now: Instant) -> None:
+        """Learn from a measured run how long such work takes, and how fast its node is."""
+        self.loads.on_ran(node, PROGRAM, shard.estimate_ns, shard.ran_ns, now)
+        took_ns = self.loads.unslowed_ns(node, shard.ran_ns, now)
+        self._run.estimates[self._home].learn(PROGRAM, shard.estimate_ns, took_ns)
 
 
 class MeshdPolicy(PlacementPolicy):
     """meshd's placement: auctions based on probes and bids, plus work stealing.
 
     Decisions are made by the classes that the daemon uses. This class delivers their probes, bids
-    and offers, each after the delay of its path.
+    and offers, each after the delay of its path. Unlike the other policies, it also sends each
+    job's inputs to its guardians.
 
     Args:
         rule: A user's placement rule, which replaces auctions and stealing.
     """
+
+    measures_runs = True
 
     uses_power = True
     """Whether placement takes the energy cost of running a shard into account."""
@@ -173,11 +129,13 @@ class MeshdPolicy(PlacementPolicy):
 
     def __init__(self, run: PlacementRun, rule: UserFunction | None = None) -> None:
         self._run = run
-        self._names = [NodeId(str(node)) for node in range(len(run.hosts))]
+        self._names = [name_of(node) for node in range(len(run.hosts))]
         self._rule = rule
         order = np.argsort(run.mesh.delay_ns, axis=1, kind="stable")
         self._near: list[list[int]] = order[:, 1 : VICTIMS_MAX + 1].tolist()
-        self._routers = [self._router(node) for node in range(len(run.hosts))]
+        self._routers = self._new_routers()
+        self._bidders = [_bidder(run, node) for node in range(len(run.hosts))]
+        self._beacons = BeaconSpread(run, self._bidders)
         self._submitters = {
             home: SubmitterBroker(run, home, self._routers[home], self._rule)
             for home in sorted(set(run.mesh.access))
@@ -185,9 +143,23 @@ class MeshdPolicy(PlacementPolicy):
         self._jobs: dict[JobId, BenchmarkJob] = {}
         """The job of each placement request, by the id under which the broker knows it."""
         self._first_job_at: Instant | None = None
+        if rule is None:
+            run.call_at(0, self._search_for_work)
 
-    def _router(self, node: int) -> Router:
-        return cast(Router, RouterStub(self._run, node, self._names))
+    def _new_routers(self) -> Sequence[Router]:
+        mesh = self._run.mesh
+        plan = frozen_plan(mesh)
+        routers = [FrozenRouter(site, mesh) for site in range(mesh.satellites)]
+        load_plan(routers, plan)
+        for router in routers:
+            router.directory.geometry = GivenSunlight(plan, self._run.lights)
+        return routers
+
+    def on_load_changed(self, node: int, now: Instant) -> None:
+        self._beacons.update(node, now)
+
+    def on_node_updated(self, node: int, now: Instant) -> None:
+        self._beacons.update(node, now)
 
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
         """Return the earlier of lease expiry and the time at which `home` learns of the failure.
@@ -202,10 +174,12 @@ class MeshdPolicy(PlacementPolicy):
         run = self._run
         self._check_progress(now)
         broker = self._submitters[home]
-        broker.read_beacons(now, self.uses_power)
+        broker.read_gossip(self._beacons, now, self.uses_power)
         for shard in shards:
             if shard.node >= 0:
                 self._tell_rule(shard, shard.node, "lease-expired", 0, now)
+        if _id_of(shards[0].job) not in self._jobs:
+            run.copy_to_guardians(shards[0].job, now)
         trips_ns = []
         for effect in broker.request(self._request(shards), now):
             assert isinstance(effect, PayloadOffered)
@@ -276,16 +250,10 @@ class MeshdPolicy(PlacementPolicy):
     def _on_probe(
         self, node: int, home: int, probe: Probe, behind_ns: Duration, now: Instant
     ) -> None:
-        """Reply to a probe with a bid and reserve capacity for it, as `ShardRunner` does."""
         run = self._run
         if node in run.dead:
             return
-        schedule = run.schedules[node]
-        begins = run.supplies[node].earliest(probe.work_ns, now)
-        times = [] if begins is None else schedule.free_ns(now, probe.priority)
-        free = tuple(max(at, (begins or now) - now) for at in times)
-        schedule.hold(home, probe.ask, probe.priority, probe.work_ns, now + probe.hold_ns)
-        bid = Bid(probe.ask, "ok", free, schedule.speed, behind_ns)
+        bid = self._bidders[node].bid(self._names[home], probe, now, behind_ns)
         run.messages += 1
         run.call_at(run.mesh.arrival(node, home, now), self._on_bid, home, self._names[node], bid)
 
@@ -319,7 +287,9 @@ class MeshdPolicy(PlacementPolicy):
         self._run.offer(shard, home, int(node), now)
 
     def on_finished(self, home: int, node: int, shard: BenchmarkShard, now: Instant) -> None:
-        self._submitters[home].loads.on_ended(self._names[node], shard)
+        broker = self._submitters[home]
+        broker.on_ran(shard, self._names[node], now)
+        broker.loads.on_ended(self._names[node], shard)
         self._tell_rule(shard, node, "ok", shard.ran_ns, now)
 
     def _tell_rule(
@@ -333,33 +303,38 @@ class MeshdPolicy(PlacementPolicy):
 
     # --- stealing -------------------------------------------------------------------------------
 
-    def on_idle(self, node: int, now: Instant) -> None:
-        """Send a steal request to the nearby satellite whose queued shards would gain
-        most, if any.
-        """
+    def _search_for_work(self, now: Instant) -> None:
+        """Let every node with a free slot look for a queue, as `WorkStealing.review` does."""
         run = self._run
-        present = run.mesh.in_contact(now)
-        if self._rule is not None or node not in present:  # A user's rule has the last word.
-            return
-        delays = self._run.mesh.delays[node]
-        numbers = run.latest_beacons(node, now).tolist()
-        neighbours = [
-            (self._names[other], run.beacon_of(other, numbers[other])[0], delays[other])
-            for other in self._near[node]
-            if numbers[other] >= 0 and other in present
-        ]
-        victim = choose_victim(neighbours)
-        if victim is not None:
-            run.messages += 1
-            run.call_at(run.mesh.arrival(node, int(victim), now), self._on_steal, int(victim), node)
+        for node in run.mesh.in_contact(now):
+            self.on_idle(node, now)
+        run.call_at(now + max(SEARCH_GAP_NS, run.period_ns), self._search_for_work)
 
-    def _on_steal(self, node: int, thief: int, now: Instant) -> None:
-        """Handle a steal request at the victim, which tells the submitter of a shard it can give
-        up.
-        """
+    def on_idle(self, node: int, now: Instant) -> None:
+        """Ask the nearby satellite with the longest queue for a shard, if a slot is free here."""
         run = self._run
+        if self._rule is not None:  # A user's rule has the last word.
+            return
+        present = run.mesh.in_contact(now)
+        if node in run.dead or node not in present or not self._bidders[node].free_slots(now):
+            return
         delays = run.mesh.delays[node]
-        key = run.schedules[node].stealable(run.schedules[thief].speed, 4 * delays[thief], now)
+        victim = choose_victim(
+            (self._names[other], issued.beacon.wait_ns, delays[other])
+            for other in self._near[node]
+            if other in present and (issued := self._beacons.heard(node, other))
+        )
+        if victim is not None:
+            (steal,) = self._bidders[node].steals(1, now)
+            run.messages += 1
+            arrives_at = run.mesh.arrival(node, int(victim), now)
+            run.call_at(arrives_at, self._on_steal, int(victim), node, steal)
+
+    def _on_steal(self, node: int, thief: int, steal: Steal, now: Instant) -> None:
+        """Let the victim tell a submitter of the shard that it can give up, if it has one."""
+        run = self._run
+        trip_ns = run.mesh.delays[node][thief]
+        key = self._bidders[node].give_up(steal, trip_ns, now, lambda key: (KIND, ONE_SLOT))
         if key is not None:
             run.messages += 1
             run.call_at(
@@ -378,7 +353,7 @@ class MeshdPolicy(PlacementPolicy):
         run = self._run
         home = shard.job.home
         broker = self._submitters[home]
-        broker.read_beacons(now, self.uses_power)
+        broker.read_gossip(self._beacons, now, self.uses_power)
         if not broker.loads.accepts(self._names[thief], KIND, self._names[home], now):
             return
         move = broker.move(self._request([shard]), self._names[node], self._names[thief], now)
@@ -388,6 +363,25 @@ class MeshdPolicy(PlacementPolicy):
         self._offer(shard, move, now)
         run.messages += 1
         run.call_at(run.mesh.arrival(home, node, now), run.release, key, node)
+
+
+def _bidder(run: PlacementRun, node: int) -> Bidder[ShardAttempt]:
+    """Return the bidder of a satellite in an open mesh, without outages or checkpoints."""
+    me = name_of(node)
+    policy = run.work_policies[node]
+    schedule: SlotSchedule[Any] = run.schedules[node]
+    trust = Trust(me, TrustPolicy(), modelled_verifier())
+    return Bidder(
+        me,
+        policy,
+        schedule=schedule,
+        supply=run.supplies[node],
+        admission=ShardAdmission(me, policy, trust, {}, schedule),
+        outages=Outages(me),
+        pace=REAL_TIME,
+        preemptible=lambda now: {},
+        lowest_preemptible=lambda: None,
+    )
 
 
 def _id_of(job: BenchmarkJob) -> JobId:

@@ -7,16 +7,15 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from meshd.base.intake.functions import UserFunction
-from meshd.core import PlanLoaded, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
 from meshd.scheduler.placement.candidates import NEVER_NS
-from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint
-from protocols.record import Bookings, Presence
+from protocols.record import Bookings
 from protocols.types import Duration, Instant
 from sim.benchmarks.baseline_policies import EstimateOracle, Oracle
+from sim.benchmarks.frozen_router import load_plan
 from sim.benchmarks.meshd_policy import MeshdPolicy
 from sim.benchmarks.passes import PassesRun
 from sim.benchmarks.placement_run import HOP_NS
@@ -94,17 +93,11 @@ class MeshdAcrossPasses(MeshdPolicy):
     def __init__(self, run: PassesRun, rule: UserFunction | None = None) -> None:
         super().__init__(run, rule)
         self._timers: set[tuple[int, Instant]] = set()
-        run.call_at(0, self._search_for_work)
 
-    def _router(self, node: int) -> Router:
-        plan = self._run.mesh.plan
-        router = PlanRouter(self._names[node])
-        router.handle(PlanLoaded(plan), 0)
-        for name, site in zip(self._names, plan.names, strict=True):
-            router.handle(
-                StatementAccepted(name, Presence(name, site, (), features=NODE_FEATURES), 0), 0
-            )
-        return router
+    def _new_routers(self) -> Sequence[Router]:
+        routers = [PlanRouter(name) for name in self._names]
+        load_plan(routers, self._run.mesh.plan)
+        return routers
 
     def _announce(self, home: int, node: int, size_bytes: int, now: Instant) -> Duration:
         """Announce a transfer to the links of the route, once the packet can cross them."""
@@ -140,12 +133,3 @@ class MeshdAcrossPasses(MeshdPolicy):
 
     def _on_bookings(self, node: int, author: int, bookings: Bookings, now: Instant) -> None:
         self._submitters[node].loads.shared.on_statement(self._names[author], bookings)
-
-    def _search_for_work(self, now: Instant) -> None:
-        """Let every node with a free slot look for a queue, as `WorkStealing.review` does."""
-        run = self._run
-        for node in run.mesh.in_contact(now):
-            schedule = run.schedules[node]
-            if schedule.running + schedule.waiting < schedule.slots:
-                self.on_idle(node, now)
-        run.call_at(now + run.period_ns, self._search_for_work)

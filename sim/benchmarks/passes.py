@@ -103,6 +103,12 @@ class PassFleet(ConstellationSnapshot):
     def delays_from(self, home: int, now: Instant) -> NDArray[np.int64]:
         return np.array([self.arrival(home, node, now) - now for node in range(self.satellites)])
 
+    def next_contact(self, node: int, at: Instant) -> Instant:
+        return self.next_pass(node, at)[0]
+
+    def _always_in_contact(self) -> Sequence[int]:
+        return self.stations
+
     def in_contact(self, now: Instant) -> Sequence[int]:
         nodes: list[int] = np.flatnonzero(self.last_contacts(now) == now).tolist()
         return nodes

@@ -17,6 +17,7 @@ import numpy as np
 from meshd.network.membership.membership import MISSED_NS
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.jobs.coordinator.lease_deadline import lease_length_ns
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.estimates import RuntimeEstimates
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
@@ -31,6 +32,7 @@ from sim.benchmarks.constellation import (
     sending_ns,
     snapshot_of,
 )
+from sim.benchmarks.frozen_router import name_of
 from sim.benchmarks.workloads import (
     BenchmarkJob,
     BenchmarkShard,
@@ -57,7 +59,7 @@ FAILED_NS = 15 * SECOND
 """Time for which a failed satellite stays down before it recovers."""
 
 HOP_NS = SECOND // 4
-"""Time that gossip waits at each hop, in addition to the propagation delay."""
+"""Time that gossip waits at each hop, except for meshd's beacons (see `BeaconSpread`)."""
 
 HANDED_BACK_NS = SECOND // 100
 """Minimum delay before a shard that was stopped for lack of power is placed again.
@@ -80,6 +82,9 @@ class PlacementPolicy(Protocol):
     messages of its own. `home` is always the satellite at which a job was submitted.
     """
 
+    measures_runs: bool = False
+    """Whether the policy trains the run's `estimates` itself. If not, they get the true times."""
+
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
         """Return the time at which `home` notices that a shard was lost on the failed `node`.
 
@@ -95,6 +100,10 @@ class PlacementPolicy(Protocol):
 
     def on_load_changed(self, node: int, now: Instant) -> None:
         """Handle a change in the shards that are queued or running at a satellite."""
+        return
+
+    def on_node_updated(self, node: int, now: Instant) -> None:
+        """Handle a satellite having started what it can, or having checked its power."""
         return
 
     def on_finished(self, home: int, node: int, shard: BenchmarkShard, now: Instant) -> None:
@@ -149,12 +158,16 @@ class PlacementRun:
         self.mesh = self._network(layout)
         self.hosts = hosts_of(seed, self.mesh.satellites)
         self.link_queues = LinkQueues(self.mesh)
-        self.schedules: list[SlotSchedule[ShardAttempt]] = [
-            SlotSchedule(host.slots, host.speed) for host in self.hosts
+        craft = CRAFT if world.crafts else None
+        self.work_policies = [
+            WorkPolicy(host.slots, craft=craft, speed=world.declared_speed(host))
+            for host in self.hosts
         ]
-        lights = lights_of(world, self.mesh)
-        self.geometry = GeometryStub(lights)
-        self.supplies = supplies_of(world, self.hosts, lights)
+        self.schedules: list[SlotSchedule[ShardAttempt]] = [
+            SlotSchedule(each.slots, each.speed) for each in self.work_policies
+        ]
+        self.lights = lights_of(world, self.mesh)
+        self.supplies = supplies_of(world, self.hosts, self.lights)
         self.power_states: list[tuple[float, Power | None]] = [(1.0, None)] * len(self.hosts)
         """Each satellite's current speed factor and the power state that its beacons report."""
         self._used = Usage(0.0, 0.0)
@@ -168,7 +181,7 @@ class PlacementRun:
         self._events: list[tuple[Instant, int, Call, tuple[Any, ...]]] = []
         self._numbers = count()
         self._power_checks: list[Instant] = [-1] * len(self.hosts)
-        self._published: list[tuple[Any, Any, list[tuple[float, Power | None]]]] = []
+        self._published: list[tuple[Any, Any]] = []
         age_ns = self.mesh.delay_ns + HOP_NS * self.mesh.hops
         self.period_ns: Duration = round(world.gossip_s * SECOND)
         self._age_ns = age_ns
@@ -231,7 +244,7 @@ class PlacementRun:
         if node in self.dead:
             self._lost(shard, node, now)
             return
-        self.schedules[node].add(key, SlotTask(home, 5, shard.expected_ns, now))
+        self.schedules[node].add(key, SlotTask(name_of(home), 5, shard.expected_ns, now))
         self._policy.on_load_changed(node, now)
         if node == home:
             self._ready(shard, attempt, node, now)
@@ -256,7 +269,7 @@ class PlacementRun:
             """Request power for a shard, as `ShardRunner` does, and return whether it was
             granted.
             """
-            expected_ns = round(key[0].expected_ns / self.hosts[node].speed)
+            expected_ns = self.work_policies[node].run_ns(key[0].expected_ns)
             speed = self.supplies[node].begin(_run_name(key), expected_ns, now)
             speeds[key] = self.hosts[node].speed * (speed or 0.0)
             return speed is not None
@@ -270,11 +283,12 @@ class PlacementRun:
         """Update a satellite's power state and speed, and schedule its next power check."""
         if self.world.crafts:
             self.power_states[node] = self.supplies[node].reported(now)
-            self.schedules[node].speed = self.hosts[node].speed * self.power_states[node][0]
+            self.schedules[node].speed = self.work_policies[node].speed * self.power_states[node][0]
             due = self.supplies[node].next_deadline()
             if due is not None and due != self._power_checks[node]:
                 self._power_checks[node] = due
                 self.call_at(max(now, due), self._check_power, node)
+        self._policy.on_node_updated(node, now)
 
     def _check_power(self, node: int, now: Instant) -> None:
         """Stop the shards that exceed a satellite's power budget, and have them placed again."""
@@ -303,7 +317,8 @@ class PlacementRun:
         if attempt != shard.attempt:
             return
         self._end(key, node, now)
-        self._learn(shard, node, now)
+        if not self._policy.measures_runs:
+            self._learn(shard, node, now)
         shard.attempt = 0
         home = shard.job.home
         self.call_at(
@@ -324,6 +339,12 @@ class PlacementRun:
         self._end(key, node, now)
         self._start(node, now)
         self._policy.on_load_changed(node, now)
+
+    def copy_to_guardians(self, job: BenchmarkJob, now: Instant) -> None:
+        """Occupy the links from a job's submitter with its guardians' copies of all inputs."""
+        size_bytes = len(job.shards) * self.world.input_bytes
+        for guardian in self.mesh.guardians_of(job.home):
+            self._send_file((job.home, guardian), size_bytes, now, lambda now: None)
 
     def _send_file(
         self, ends: tuple[int, int], size_bytes: int, now: Instant, call: Call, *arguments: Any
@@ -370,7 +391,7 @@ class PlacementRun:
     # --- beacons --------------------------------------------------------------------------------
 
     def _publish(self, now: Instant) -> None:
-        """Record a beacon with every satellite's load and power, and schedule the next round."""
+        """Record a beacon with every satellite's load, and schedule the next round."""
         waits = np.zeros(len(self.hosts), np.int64)
         busy = np.zeros(len(self.hosts), np.int64)
         for node, schedule in enumerate(self.schedules):
@@ -378,7 +399,7 @@ class PlacementRun:
             busy[node] = schedule.running + schedule.waiting
             if busy[node] >= schedule.slots:
                 waits[node] = schedule.free_ns(now)[0]
-        self._published.append((waits, busy, list(self.power_states)))
+        self._published.append((waits, busy))
         self.call_at(now + self.period_ns, self._publish)
 
     def latest_beacons(self, home: int, now: Instant) -> Any:
@@ -395,12 +416,6 @@ class PlacementRun:
         """
         return self.dead[node] + MISSED_NS + int(self._age_ns[home, node])
 
-    def beacon_of(self, node: int, number: int) -> tuple[int, int, float, Power | None]:
-        """Return a beacon's contents: wait for a free slot in ns, shard count, speed and power."""
-        waits, busy, power_states = self._published[number]
-        speed, power = power_states[node]
-        return int(waits[node]), int(busy[node]), self.hosts[node].speed * speed, power
-
     def load_view(self, home: int, now: Instant) -> tuple[Any, Any]:
         """Return each satellite's wait in ns and shard count, as last reported to `home`
         by gossip.
@@ -411,8 +426,8 @@ class PlacementRun:
         window = self._published[first : last + 1]
         rows = np.maximum(numbers, 0) - first
         columns = np.arange(len(self.hosts))
-        waits = np.stack([waits for waits, _, _ in window])[rows, columns]
-        return waits, np.stack([busy for _, busy, _ in window])[rows, columns]
+        waits = np.stack([waits for waits, _ in window])[rows, columns]
+        return waits, np.stack([busy for _, busy in window])[rows, columns]
 
     # --- failures -------------------------------------------------------------------------------
 
@@ -427,12 +442,10 @@ class PlacementRun:
     def _fail(self, node: int, now: Instant) -> None:
         """Take a satellite down for `FAILED_NS`. All of its running and queued shards are lost."""
         self.dead[node] = now
-        host = self.hosts[node]
         running, waiting = self.schedules[node].view()
         lost = [*running, *waiting]
         for key in lost:
             self._end(key, node, now)
-        self.schedules[node] = SlotSchedule(host.slots, host.speed)
         for shard, attempt in lost:
             if attempt == shard.attempt:
                 self._lost(shard, node, now)
@@ -459,16 +472,6 @@ def _run_name(key: ShardAttempt) -> str:
 
 
 # --- power --------------------------------------------------------------------------------------
-
-
-class GeometryStub:
-    """A stand-in for a `Geometry`, with only the sunlight that the load table reads."""
-
-    def __init__(self, lights: list[SunlightProfile]) -> None:
-        self._lights = lights
-
-    def sunlight(self, site: int) -> SunlightProfile:
-        return self._lights[site]
 
 
 def lights_of(world: PlacementWorkload, mesh: ConstellationSnapshot) -> list[SunlightProfile]:

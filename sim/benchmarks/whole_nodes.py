@@ -11,12 +11,14 @@ from dataclasses import replace
 from functools import partial
 
 from meshd.core import RunShard, SendFrame
-from meshd.orbits.contacts import ContactPlan, plan_from_contacts
+from meshd.network.blobs.paths import MULTIPATH_BYTES_MIN
+from meshd.orbits.contacts import ContactPlan
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, Limits, ShardSpec
-from protocols.types import HOUR, SECOND, Cid, Duration, Instant
-from sim.benchmarks.constellation import RATE_BPS, ConstellationSnapshot, Layout, snapshot_of
+from protocols.types import HOUR, MILLISECOND, SECOND, Cid, Duration, Instant
+from sim.benchmarks.constellation import Layout, snapshot_of
+from sim.benchmarks.frozen_router import frozen_plan
 from sim.benchmarks.placement_run import PolicyScore
 from sim.benchmarks.workloads import BenchmarkJob, PlacementWorkload, hosts_of, jobs_of, scored_jobs
 from sim.engine.host import Host
@@ -33,6 +35,9 @@ START_NS = 5 * SECOND
 DEADLINE_NS = HOUR
 """Time after which a job fails, and with it the run."""
 
+FLOW_TICK_NS = 20 * MILLISECOND
+"""Interval at which the rates of flows are recomputed if inputs are large. It only adds delay."""
+
 MODEL_BYTES = 100
 """Size of the model that all jobs share. The workloads count only inputs and outputs."""
 
@@ -43,7 +48,7 @@ def obstacle_to_whole_nodes(workload: PlacementWorkload) -> str:
         "it lasts for hours": workload.passes,
         "its failed satellites go on coordinating their jobs": workload.failing,
         "its frozen satellites have a modelled sunlight": workload.crafts,
-        "nodes choose their own interval for beacons": workload.gossip_s != 0.5,
+        "nodes choose their own interval for beacons": workload.has_stale_gossip,
     }
     return next((text for text, applies in obstacles.items() if applies), "")
 
@@ -58,11 +63,13 @@ class WholeNodeRun:
         self._workload = workload
         self._mesh = snapshot_of(seed, layout)
         self._hosts = hosts_of(seed, self._mesh.satellites)
-        self._plan = _frozen_plan(self._mesh, START_NS + workload.span_ns + 2 * DEADLINE_NS)
+        self._plan = frozen_plan(self._mesh)
         options = WorldOptions(
             roster="all", keeps_released_blobs=True, check_invariants=False, has_flows=True
         )
         self.world = _BenchmarkWorld(seed, self._plan, options)
+        if self.world.flows and workload.input_bytes >= MULTIPATH_BYTES_MIN:
+            self.world.flows.tick_ns = FLOW_TICK_NS
 
     def run(self) -> PolicyScore:
         """Simulate until all scored jobs have finished, and return the score.
@@ -145,14 +152,3 @@ class _BenchmarkWorld(World):
 
     def _run_shard(self, host: Host, shard: RunShard) -> None:
         super()._run_shard(host, replace(shard, estimate_ns=self.true_work_ns[shard.inputs[0]]))
-
-
-def _frozen_plan(mesh: ConstellationSnapshot, end: Instant) -> ContactPlan:
-    """Return a contact plan in which the links of a snapshot last from time 0 until `end`."""
-    contacts = [(a, b, 0, end) for a, b in mesh.light if a < b]
-    return plan_from_contacts(
-        ["satellite"] * mesh.satellites,
-        contacts,
-        lambda a, b, at: mesh.delays[a][b],
-        rates_bps=[(RATE_BPS, RATE_BPS)] * len(contacts),
-    )

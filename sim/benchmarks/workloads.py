@@ -20,6 +20,9 @@ SHARDS_MAX = 16
 SPEEDS = (0.6, 1.0, 2.0)
 """Relative compute speeds from which each satellite's speed is chosen at random."""
 
+GOSSIP_S = 0.5
+"""Usual interval at which satellites publish their load for the baseline policies."""
+
 WORK_SIGMA = 0.6
 """Standard deviation of the logarithm of a shard's run time, which is lognormal."""
 
@@ -39,7 +42,7 @@ class PlacementWorkload:
     """Error of run-time estimates, as the standard deviation of log(estimated / actual)."""
     estimated: bool = True
     """Whether shards have run-time estimates. If not, each gets the job file default of 1 s."""
-    gossip_s: float = 0.5
+    gossip_s: float = GOSSIP_S
     """Interval at which each satellite publishes its load."""
     failing: float = 0.0
     """Fraction of satellites that fail once, each for 15 s and at a random time."""
@@ -64,6 +67,11 @@ class PlacementWorkload:
     def declared_speed(self, host: SatelliteCapacity) -> float:
         """Return the speed that a satellite advertises."""
         return host.speed if self.declares_speeds else 1.0
+
+    @property
+    def has_stale_gossip(self) -> bool:
+        """Whether `gossip_s` is so long that it also limits the beacons of meshd's nodes."""
+        return self.gossip_s > GOSSIP_S and not self.passes
 
     @property
     def _scale_s(self) -> float:
