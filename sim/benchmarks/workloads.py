@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from protocols.errors import InputError
@@ -63,6 +63,11 @@ class PlacementWorkload:
     """Whether meshd's nodes advertise their speeds. If not, each advertises speed 1."""
     learning_ns: Duration = 0
     """Time by which the warm-up is extended, so that coordinators can learn from run times."""
+
+    def with_inputs_of(self, size_bytes: int) -> PlacementWorkload:
+        """Return this workload with inputs of another size, and outputs that are no larger."""
+        output_bytes = min(size_bytes, self.output_bytes)
+        return replace(self, input_bytes=size_bytes, output_bytes=output_bytes)
 
     def declared_speed(self, host: SatelliteCapacity) -> float:
         """Return the speed that a satellite advertises."""

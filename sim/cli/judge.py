@@ -94,8 +94,8 @@ Whole = Annotated[
     bool,
     typer.Option(
         "--whole",
-        help="Also run each workload on whole simulated nodes. On 66 satellites, allow a minute "
-        "or two for each workload and seed.",
+        help="Also run each workload on whole simulated nodes. On 66 satellites, allow several "
+        "minutes for each workload and seed, or one with small inputs.",
     ),
 ]
 UndeclaredSpeeds = Annotated[
@@ -111,7 +111,10 @@ Learn = Annotated[
 ]
 InputSize = Annotated[
     str | None,
-    typer.Option(help="Size of each shard's input, such as 1kB. Default: the workload's own."),
+    typer.Option(
+        help="Size of each shard's input, such as 1kB, which also limits its output. Default: the "
+        "workload's own."
+    ),
 ]
 
 
@@ -154,6 +157,7 @@ def judge(
         print_status(f"Left out of the world {PASSES.name}, which has no sunlight: {unfit[0]}.")
     if whole:
         names.append(WHOLE_NODES)
+        print_status("Whole nodes use the built-in placement, and need seconds for each satellite.")
     total = len(workloads) * seeds
     results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
     for done, result in enumerate(results, 1):
@@ -216,9 +220,8 @@ def _variant(
     if not PATTERN_BYTES <= size <= BLOB_BYTES_MAX:
         bounds = f"from {PATTERN_BYTES} bytes to {BLOB_BYTES_MAX >> 20} MiB"
         fail(f"--input-size must be {bounds}, not {input_size}", EXIT_USAGE)
-    return replace(
-        workload, declares_speeds=not undeclared_speeds, learning_ns=learning_ns, input_bytes=size
-    )
+    sized = workload.with_inputs_of(size)
+    return replace(sized, declares_speeds=not undeclared_speeds, learning_ns=learning_ns)
 
 
 def _layout(constellation: str | None, catalog: list[str] | None, link: list[str]) -> Layout | None:

@@ -18,6 +18,7 @@ from tests.bench import (
     episodes,
     executor,
     full,
+    job_times,
     kernel,
     load,
     million,
@@ -60,6 +61,8 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "topology": topology.show,
     "routes": _show_routes,
     "placement": lambda console: show_rows(console, placement.rows()),
+    "job-times": job_times.show,
+    "job-times-large": job_times.show_large_inputs,
     "workflows": workflows.show,
     "wire": lambda console: show_rows(console, wire.rows()),
     "kernel": kernel.show,
@@ -102,6 +105,7 @@ They run only when named, and are never written to the manual, which describes o
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
+    *("job-times", "job-times-large"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
