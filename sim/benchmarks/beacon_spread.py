@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from meshd.network.gossip.beacon_reach import BEACON_HOPS, BeaconReach, load_hops, relay_wait_ns
-
 from meshd.core import Publish
+from meshd.network.gossip.beacon_reach import BEACON_HOPS, BeaconReach, load_hops, relay_wait_ns
 from meshd.network.gossip.peer import FLUSH_NS
 from meshd.scheduler.jobs.holder.bidder import Bidder
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher

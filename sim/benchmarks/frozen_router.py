@@ -8,6 +8,7 @@ from itertools import pairwise
 from meshd.core import PlanLoaded, RosterLoaded
 from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts import ContactPlan, plan_from_contacts
+from meshd.orbits.contacts.plan import FixedLightTimes
 from meshd.orbits.geometry import PlanGeometry
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, Shadow, SunlightProfile
 from meshd.routing.plan_router import PlanRouter
@@ -79,11 +80,12 @@ def name_of(site: int) -> NodeId:
 
 def frozen_plan(mesh: ConstellationSnapshot) -> ContactPlan:
     """Return a contact plan that has the links and delays of a snapshot from time 0 on."""
-    contacts = [(a, b, 0, FROZEN_NS) for a, b in mesh.light if a < b]
+    light_ns = {(a, b): each_ns for (a, b), (_, each_ns) in mesh.light.items() if a < b}
+    contacts = [(a, b, 0, FROZEN_NS) for a, b in light_ns]
     return plan_from_contacts(
         ["satellite"] * mesh.satellites,
         contacts,
-        lambda a, b, at: mesh.delays[a][b],
+        FixedLightTimes(int(mesh.delay_ns.max()), light_ns),
         rates_bps=[(RATE_BPS, RATE_BPS)] * len(contacts),
     )
 

@@ -103,7 +103,8 @@ class SubmitterBroker(ResourceBroker):
 
     def on_ran(self, shard: BenchmarkShard, node: NodeId, now: Instant) -> None:
         """Learn from a measured run how long such work takes, and how fast its node is."""
-        self.loads.on_ran(node, PROGRAM, shard.estimate_ns, shard.ran_ns, now)
+        job = _id_of(shard.job) if len(shard.job.shards) > 1 else None
+        self.loads.on_ran(node, PROGRAM, shard.estimate_ns, shard.ran_ns, now, job)
         took_ns = self.loads.unslowed_ns(node, shard.ran_ns, now)
         self._run.estimates[self._home].learn(PROGRAM, shard.estimate_ns, took_ns)
 
@@ -258,7 +259,8 @@ class MeshdPolicy(PlacementPolicy):
         run.call_at(run.mesh.arrival(node, home, now), self._on_bid, home, self._names[node], bid)
 
     def _on_bid(self, home: int, source: NodeId, bid: Bid, now: Instant) -> None:
-        self._submitters[home].on_bid(source, bid, now)
+        broker = self._submitters[home]
+        broker.on_bid(source, broker.loads.corrected(source, bid, now), now)
         self._offer_results(home, now)
 
     def _wake(self, home: int, now: Instant) -> None:
@@ -355,6 +357,8 @@ class MeshdPolicy(PlacementPolicy):
         broker = self._submitters[home]
         broker.read_gossip(self._beacons, now, self.uses_power)
         if not broker.loads.accepts(self._names[thief], KIND, self._names[home], now):
+            return
+        if broker.loads.speeds.is_much_slower(self._names[thief], self._names[node], now):
             return
         move = broker.move(self._request([shard]), self._names[node], self._names[thief], now)
         if move is None:

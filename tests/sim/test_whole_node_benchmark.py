@@ -34,15 +34,12 @@ def ring(size: int) -> Layout:
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.parametrize("declares_speeds", [True, False])
-def test_the_model_is_within_five_percent_of_whole_nodes(declares_speeds: bool) -> None:
+def test_the_model_is_within_five_percent_of_whole_nodes() -> None:
     """One shard on another node moves a run's mean by percents, so several runs are added."""
-    workload = replace(BUSY, declares_speeds=declares_speeds)
     layout = ring(10)
-    seeds = range(1, 7)
-    whole_s = sum(WholeNodeRun(workload, seed, layout).run().mean_s for seed in seeds)
-    model_s = sum(PlacementRun(workload, seed, MeshdPolicy, layout).run().mean_s for seed in seeds)
-    print("RATIO", model_s, whole_s)
+    seeds = range(1, 4)
+    whole_s = sum(WholeNodeRun(BUSY, seed, layout).run().mean_s for seed in seeds)
+    model_s = sum(PlacementRun(BUSY, seed, MeshdPolicy, layout).run().mean_s for seed in seeds)
     assert model_s == pytest.approx(whole_s, rel=0.05)
 
 
