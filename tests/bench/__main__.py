@@ -20,6 +20,7 @@ from tests.bench import (
     full,
     job_times,
     kernel,
+    learned_speeds,
     load,
     million,
     model_shapes,
@@ -63,6 +64,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "placement": lambda console: show_rows(console, placement.rows()),
     "job-times": job_times.show,
     "job-times-large": job_times.show_large_inputs,
+    "speeds": learned_speeds.show,
     "workflows": workflows.show,
     "wire": lambda console: show_rows(console, wire.rows()),
     "kernel": kernel.show,
@@ -105,7 +107,7 @@ They run only when named, and are never written to the manual, which describes o
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
-    *("job-times", "job-times-large"),
+    *("job-times", "job-times-large", "speeds"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

@@ -45,7 +45,7 @@ def test_the_model_is_within_five_percent_of_whole_nodes() -> None:
 
 @pytest.mark.long
 def test_whole_nodes_move_large_inputs_as_flows_in_about_the_time_of_the_model() -> None:
-    light = PlacementWorkload("light", load=0.25)
+    light = PlacementWorkload("light", load=0.6)
     run = WholeNodeRun(light, 1, ring(4))
     model = PlacementRun(light, 1, MeshdPolicy, ring(4)).run()
     assert run.run().mean_s == pytest.approx(model.mean_s, rel=0.15)
@@ -56,7 +56,7 @@ def test_whole_nodes_move_large_inputs_as_flows_in_about_the_time_of_the_model()
 def test_a_job_that_fails_on_whole_nodes_gives_no_score(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(whole_nodes, "DEADLINE_NS", SECOND)
     with pytest.raises(InputError, match="did not complete a job"):
-        WholeNodeRun(replace(BUSY, load=0.25), 1, ring(4)).run()
+        WholeNodeRun(replace(BUSY, load=0.6), 1, ring(4)).run()
 
 
 @pytest.mark.long
