@@ -209,12 +209,17 @@ class Auction:
         The published wait of a node that was not probed is increased by the run time of the longest
         lot, because its beacon may be stale. A probed node that has not answered is assumed to
         match its beacon until the deadline, and gets no work after it.
+
+        With too few probes for its lots, an auction halves that penalty. A node that looks idle
+        then beats a place behind another lot on a bidder.
         """
         table = self.candidates
         if not self.bids:
             return schedule_of(table, len(self.lots))
         since_ns = self.decided_at - self.asked_at
         penalty_ns = max(lot.work_ns for lot in self.lots)
+        if 2 * len(self.lots) > PROBES_MAX:
+            penalty_ns //= 2
         wait = table.wait_ns + penalty_ns
         free = np.minimum(table.free, len(self.lots))
         speed = table.speed.copy()

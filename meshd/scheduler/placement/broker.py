@@ -16,6 +16,7 @@ from meshd.core import Effect
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.auction import Auction, Auctioneer
+from meshd.scheduler.placement.candidate_search import NEAREST_MAX
 from meshd.scheduler.placement.candidates import (
     Candidate,
     CandidateCache,
@@ -50,6 +51,7 @@ from meshd.scheduler.placement.request import (
     shards_at_once,
 )
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
+from meshd.scheduler.placement.widening import CANDIDATES_PER_SHARD, free_slots, is_worth_widening
 from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V4_WORK_S_MAX
@@ -245,10 +247,37 @@ class ResourceBroker:
             candidates = self._loads.named_candidates(named, request.work.kind, request.sink, now)
         else:
             candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+            if count is None and CANDIDATES_PER_SHARD * len(request.spec.shards) > len(candidates):
+                candidates = self._widened(request, candidates, now)
         if request.is_in_contact:
             candidates = [each for each in candidates if not each.is_away]
         candidates = self._loads.with_room_for(request, candidates, now)
         return self._constraints.eligible_groups(request, candidates, now)
+
+    def _widened(
+        self, request: PlacementRequest, candidates: list[Candidate], now: Instant
+    ) -> list[Candidate]:
+        """Add farther candidates while the requested shards would wait longer than a move takes.
+
+        All inputs leave over this node's links. More nodes therefore help only if those links can
+        supply the present ones before their first shards end.
+        """
+        count = max(len(candidates), NEAREST_MAX)
+        count_max = CANDIDATES_PER_SHARD * len(request.spec.shards)
+        wanted = CANDIDATES_PER_SHARD * len(request.shards)
+        while count <= len(candidates) < count_max and free_slots(candidates) < wanted:
+            farthest = candidates[-1]
+            lot = max(self.lots(request), key=lambda each: each.work_ns)
+            size_bytes = lot.small_bytes + sum(blob.size_bytes for blob in lot.blobs)
+            moved = Lot(0, size_bytes=size_bytes + lot.output_bytes)
+            slots = sum(each.slots for each in candidates)
+            moving_ns = slots * self.transfer_costs.sending_ns(moved, farthest.node, now)
+            moving_ns += 3 * farthest.to_ns + farthest.back_ns
+            if not is_worth_widening(slots + 1, slots, lot.work_ns, moving_ns):
+                break
+            count = min(2 * count, count_max)
+            candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+        return candidates
 
     def sooner_elsewhere(
         self,

@@ -15,10 +15,12 @@ from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
+from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
+from meshd.scheduler.placement.widening import WIDE_RUN_NS
 from protocols.errors import InputError
 from protocols.job import Accept, Decline, Finished, ShardMessage
 from protocols.jobspec import JobSpec, StageSpec
@@ -161,6 +163,9 @@ class ShardDispatcher:
 
     def _due(self, job: ActiveJob, now: Instant) -> list[int]:
         """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
+        if job.being_placed and self._awaits_auction(job):
+            job.place_by(now + NEXT_OFFERS_NS)
+            return []
         if len(job.waiting) <= OFFERS_MAX or job.gangs:
             return stages.rows_to_place(job)
         outstanding = job.count[Phase.OFFERED] - self._ahead(job)
@@ -169,6 +174,17 @@ class ShardDispatcher:
         if not room or len(rows) > room:
             job.place_by(now + NEXT_OFFERS_NS)
         return rows[:room]
+
+    def _awaits_auction(self, job: ActiveJob) -> bool:
+        """Return whether a job that places long shards in rounds has an auction open.
+
+        A second auction would not see what the first assigns, and would choose the same nodes.
+        """
+        has_rounds = len(job.shards) > OFFERS_MAX or is_child(job.name)
+        if not has_rounds or job.staged or len(job.waiting) <= len(job.being_placed):
+            return False
+        is_open = len(job.being_placed) > len(self._broker.deferred(job.name))
+        return is_open and (job.run_ns or job.next_run_ns) >= WIDE_RUN_NS
 
     def offer_placed(self, now: Instant) -> list[Effect]:
         """Send offers for the shards that the broker has placed, and schedule retries for
