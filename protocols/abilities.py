@@ -158,6 +158,9 @@ RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 KEPT_RUNS = Ability(V7)
 """The node understands `UNLESS_BEGUN`, and continues a run that is offered again on any link."""
 
+CHILD_RECEIPTS = Ability(V7)
+"""The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
+
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""
 

@@ -26,6 +26,7 @@ from protocols.bounds import (
     Text,
 )
 from protocols.job import OutFiles
+from protocols.receipt import SignedReceipt
 from protocols.reservations import Reservations
 
 CHILD_PORT = "lattice.child"
@@ -39,6 +40,9 @@ CHILD_BYTES_MAX = PAYLOAD_BYTES_MAX - 1_024
 
 OUTCOMES_MAX = 256
 """Maximum number of shard outcomes in one `ChildReport`."""
+
+RECEIPTS_MAX = 64
+"""Maximum number of outcomes in a `ChildReport` that has receipts, so that it fits in a packet."""
 
 LOG_CHUNKS_MAX = 64
 """Maximum number of chunks of log output in one `ChildReport`."""
@@ -63,7 +67,7 @@ class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """The label of each shard's input, as in the parent's row, or None if it has no labels."""
 
 
-class PollChild(msgspec.Struct, frozen=True, array_like=True, tag="poll-child"):
+class PollChild(LastFieldOptional, frozen=True, array_like=True, tag="poll-child"):
     """A coordinator's request for a `ChildReport`, which also renews the child's lease."""
 
     child: ChildId
@@ -75,6 +79,8 @@ class PollChild(msgspec.Struct, frozen=True, array_like=True, tag="poll-child"):
     """The sink of the parent job, to which the small outputs among those are pushed."""
     log_first: Count
     """The number of the first chunk of log output that the sender lacks."""
+    wants_receipts: bool | None = None
+    """True if the outcomes are to come with their receipts."""
 
 
 class EndChild(msgspec.Struct, frozen=True, array_like=True, tag="end-child"):
@@ -110,6 +116,8 @@ class LogChunk(msgspec.Struct, frozen=True, array_like=True):
 class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-report"):
     """The answer of a child's host to `StartChild` and `PollChild`."""
 
+    optional_items = 2
+
     child: ChildId
     code: Code
     """The reason why no outcome follows those in this report, or "" if more may follow."""
@@ -119,6 +127,10 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     log: Annotated[tuple[LogChunk, ...], Meta(max_length=LOG_CHUNKS_MAX)] = ()
     unpassed: Text | None = None
     """The child's warning that a shard has run without the files of earlier stages, if any."""
+    receipts: Annotated[tuple[SignedReceipt | None, ...], Meta(max_length=RECEIPTS_MAX)] | None = (
+        None
+    )
+    """The receipt of each outcome, if they are wanted. A receipt names the child as its job."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

@@ -134,8 +134,8 @@ def test_the_invariant_catches_results_that_are_given_to_the_wrong_shard(
     small_children: None,
 ) -> None:
     def numbers_reversed(original):
-        def next_child(job, now):
-            shards, spec = original(job, now)
+        def next_child(job, size, now):
+            shards, spec = original(job, size, now)
             return shards[::-1], spec
 
         return next_child

@@ -8,6 +8,7 @@ from meshd.daemon.api.schema.jobs import JobTraffic
 from meshd.daemon.handlers.job_waits import counted
 from meshd.routing.blob_traffic import is_in_orbit, total_traffic
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
 from protocols import abilities
 from protocols.job import Traffic
@@ -35,12 +36,14 @@ def measured_traffic(
     shards = [row for row in view.rows[: view.size] if not row.reused]
     unsigned = sum(row.phase is Phase.DELIVERED and row.receipt is None for row in shards)
     unknown = [f"{counted(unsigned, 'shard')} without a receipt at this node"] if unsigned else []
+    if hosted := sum(is_child(receipt.job) for _, receipt in runs):
+        unknown.append(f"the transfers to the hosts of {counted(hosted, 'shard')} in child jobs")
     if not router.geometry.names:
         return JobTraffic(None, None, None, byte_hops, unknown)
     unmeasured = sum(
         row.traffic is None and not _all_measure(router, (receipt.node, guardians[0]))
         for row, receipt in runs
-        if receipt.input_byte_hops
+        if receipt.input_byte_hops and not is_child(receipt.job)
     )
     if unmeasured:
         unknown.append(f"the inputs of {counted(unmeasured, 'shard')} on earlier releases")

@@ -19,19 +19,21 @@ import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobWanted, Effect, JobSubmitted, OwnerKind
 from meshd.core.refusals import refusal
+from meshd.scheduler.jobs.child_files import ChildFiles, own_blobs
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split
+from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split, is_divisible
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import FILES_UNPASSED, JobRow, Phase, job_specs, read_job_row
-from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.jobs.timing import FETCH_NS, earliest
 from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
 from protocols.children import (
     CHILD_PORT,
     LOG_CHUNKS_MAX,
+    RECEIPTS_MAX,
     ChildReport,
     EndChild,
     LogChunk,
@@ -43,6 +45,7 @@ from protocols.errors import UNREADABLE, ProtocolError
 from protocols.job import ResultReady
 from protocols.jobspec import JobSpec
 from protocols.packet_labels import PacketLabel
+from protocols.receipt import SignedReceipt, read_receipt
 from protocols.reservations import with_reservations
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
@@ -51,9 +54,6 @@ HOSTED_MAX = 64
 
 CHILD_LEASE_NS = 20 * SECOND
 """Time without a poll after which a child is deleted. Its parent gives it up a little earlier."""
-
-CHILD_FETCHES_MAX = 64
-"""Maximum number of a child's blobs that its host has requested from the parent at a time."""
 
 PUSH_LEAD_NS = 50 * MILLISECOND
 """Delay of a report behind the outputs that are pushed for it, so that the sink requests none."""
@@ -72,13 +72,13 @@ class HostedChild:
     parent: NodeId
     spec: JobSpec
     until: Instant
-    missing: dict[Cid, None]
-    """The child's blobs that have not been requested yet."""
+    files: ChildFiles
     user: str | None = None
     input_names: tuple[str, ...] = ()
-    fetching: dict[Cid, None] = field(default_factory=dict)
     code: str = ""
-    """The reason why the child could not start, or ""."""
+    """The reason why the child cannot get its files, or ""."""
+    submit_at: Instant | None = None
+    """Time since which a shard could start. A timer submits the child, once all fetches exist."""
     is_submitted: bool = False
     outcomes: list[ShardOutcome] = field(default_factory=list)
     """The outcomes so far, in an order that never changes."""
@@ -117,11 +117,13 @@ class ChildHost:
 
     def next_deadline(self) -> Instant | None:
         times = (each.report[0] if each.report else each.until for each in self.children.values())
-        return min(times, default=None)
+        return earliest(*times, *(each.submit_at for each in self.children.values()))
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for name, child in list(self.children.items()):
+            if child.submit_at is not None:
+                effects += self._submit(name, child, now)
             if child.report and child.report[0] <= now:
                 effects.append(self._messenger.send(child.parent, child.report[1], now))
                 child.report = None
@@ -178,43 +180,49 @@ class ChildHost:
             return [answer]
         spec = with_reservations(spec, start.reserved)
         until = now + self._pace.stretch(CHILD_LEASE_NS)
-        child = HostedChild(parent, spec, until, dict.fromkeys(spec.cids), start.user)
+        files = ChildFiles.of(spec, starts_whole=parent == self._me or not is_divisible(spec))
+        child = HostedChild(parent, spec, until, files, start.user)
         if start.input_names and len(start.input_names) == len(spec.shards):
             child.input_names = start.input_names
         self.children[start.child] = child
-        self._holds.declare(OwnerKind.CHILD, start.child, child.missing)
-        return [answer, *self._fetch(start.child, child, now)]
+        self._holds.declare(OwnerKind.CHILD, start.child, files.missing)
+        wanted = (BlobWanted(cid, parent, FETCH_NS, owner=OwnerKind.CHILD) for cid in files.missing)
+        child.submit_at = now if files.can_start else None
+        return [answer, *wanted]
 
-    def _fetch(self, name: JobId, child: HostedChild, now: Instant) -> list[Effect]:
-        """Request the next group of a child's blobs, or submit the child once it has them all."""
-        if child.fetching or child.is_submitted or child.code:
-            return []
-        child.fetching = dict.fromkeys(islice(child.missing, CHILD_FETCHES_MAX))
-        for cid in child.fetching:
-            del child.missing[cid]
-        if child.fetching:
-            return [
-                BlobWanted(cid, child.parent, FETCH_NS, owner=OwnerKind.CHILD)
-                for cid in child.fetching
-            ]
+    def _submit(self, name: JobId, child: HostedChild, now: Instant) -> list[Effect]:
+        """Start a child, without the shards whose inputs are still on their way."""
+        child.submit_at = None
         child.is_submitted = True
         data = msgspec.msgpack.encode(child.spec)
         event = JobSubmitted(name, data, child.input_names or UNSET, user=child.user or UNSET)
-        return self._coordinator.submit(event, now)
+        return self._coordinator.submit(event, now, withheld=child.files.lacking)
 
-    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
-        effects: list[Effect] = []
-        for name, child in list(self.children.items()):
-            if cid in child.fetching:
-                del child.fetching[cid]
-                effects += self._fetch(name, child, now)
-        return effects
+    def on_blob_stored(self, cid: Cid, now: Instant) -> None:
+        """Let the shards start that have waited only for this blob."""
+        for name, child in self.children.items():
+            if child.code or not child.files.awaits(cid):
+                continue
+            shards = child.files.on_stored(cid)
+            if not child.is_submitted:
+                child.submit_at = now if child.files.can_start else None
+            elif job := self._coordinator.store.running.get(name):
+                for shard in shards:
+                    self._release(job, shard, now)
+
+    def _release(self, job: ActiveJob, shard: int, now: Instant) -> None:
+        """Have a shard placed, now that its inputs are here and their sizes are known."""
+        spec = job.row.spec
+        costs = self._coordinator.broker.transfer_costs
+        for manifest, parts in spec.parts_of(own_blobs(spec, spec.shards[shard])).items():
+            costs.set_size(manifest, costs.size_bytes(parts))
+        job.on_inputs_stored(shard, now)
 
     def on_blob_failed(self, cid: Cid, code: str) -> None:
         for child in self.children.values():
-            if cid in child.fetching:
-                del child.fetching[cid]
-                child.code = code
+            if child.files.awaits(cid):
+                child.code = child.code or code
+                child.submit_at = None
 
     def _delete(self, name: JobId, now: Instant) -> list[Effect]:
         self.children.pop(name, None)
@@ -231,15 +239,16 @@ class ChildHost:
             code = child.code or ("book-full" if child.is_submitted else "")
             return [self._messenger.send(child.parent, ChildReport(poll.child, code), now)]
         self._collect(child, job)
-        last = min(poll.first + poll.room, max(poll.first, child.results) + REPORTED_FAILURES_MAX)
+        room = min(poll.room, RECEIPTS_MAX) if poll.wants_receipts else poll.room
+        last = min(poll.first + room, max(poll.first, child.results) + REPORTED_FAILURES_MAX)
         outcomes = tuple(child.outcomes[poll.first : last])
         log = _log_since(job, poll.log_first)
         is_all = poll.first + len(outcomes) >= len(child.outcomes)
         is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
         unpassed = (job.row.run_warnings or {}).get(FILES_UNPASSED)
-        report = ChildReport(
-            poll.child, _end_code(job) * is_all, poll.first, outcomes, log, unpassed
-        )
+        code = _end_code(child, job) * is_all
+        receipts = tuple(_receipt_of(job, each) for each in outcomes if poll.wants_receipts) or None
+        report = ChildReport(poll.child, code, poll.first, outcomes, log, unpassed, receipts)
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored
         pushes: list[Effect] = [push(poll.sink, cid, now) for cid in outputs if cid is not None]
@@ -269,11 +278,21 @@ class ChildHost:
                 )
 
 
-def _end_code(job: ActiveJob) -> str:
+def _receipt_of(job: ActiveJob, outcome: ShardOutcome) -> SignedReceipt | None:
+    """Return the receipt of a run that has made an outcome's output, if this host has one."""
+    signed = (job.shards[number].receipt for number in job.copies[outcome.shard])
+    matching = (each for each in signed if each and read_receipt(each).output == outcome.output)
+    return next(matching, None)
+
+
+def _end_code(child: HostedChild, job: ActiveJob) -> str:
     """Return why a child will have no further outcomes, or "" if it may have some."""
     if job.has_ended:
         return job.row.code or job.row.status.value
-    is_idle = len(job.waiting) + job.count[Phase.DELIVERED] + len(job.abandoned) >= len(job.shards)
+    settled = job.count[Phase.DELIVERED] + len(job.abandoned)
+    is_idle = len(job.waiting) + len(job.withheld) + settled >= len(job.shards)
+    if child.code and not job.rows_held():  # The shards that have begun may finish first.
+        return child.code
     is_retrying = any(job.shards[shard].failures for shard in job.waiting)
     return "no-candidates" if job.unplaceable_count > 1 and is_idle and not is_retrying else ""
 

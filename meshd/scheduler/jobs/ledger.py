@@ -23,6 +23,7 @@ from meshd.orbits.sky.regions import RADIUS_KM, SUNLIT, kind_of
 from meshd.scheduler.jobs.attempts import attempt_number
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import result_from
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JOB_ROW, JobStatus, JobView, Phase, ShardRow
@@ -134,10 +135,11 @@ class _Account:
         if row.receipt is None:
             return
         receipt = read_receipt(row.receipt)
-        if receipt.job != self.entry.id:  # A retry inherits the receipts of earlier attempts.
-            return
+        if receipt.job != self.entry.id and not is_child(receipt.job):
+            return  # A retry inherits the receipts of earlier attempts.
         # The epoch is left out, because a node signs its receipt again for a new coordinator.
-        if self._is_new(f"run {receipt.node} {receipt.shard} {receipt.ended_at}"):
+        number = shard if is_child(receipt.job) else receipt.shard
+        if self._is_new(f"run {receipt.node} {number} {receipt.ended_at}"):
             entry = self.entry
             self.entry = replace(
                 entry,
@@ -150,6 +152,13 @@ class _Account:
         if row.phase is Phase.DELIVERED and row.byte_hops and self._is_new(f"to {sink} {shard}"):
             byte_hops = _bounded(self.entry.byte_hops + row.byte_hops)
             self.entry = replace(self.entry, byte_hops=byte_hops)
+
+    def skip_inherited(self, view: JobView) -> None:
+        """Take a retry's inherited receipts as counted. Those of child jobs name no attempt."""
+        entry = self.entry
+        for shard, row in enumerate(view.rows):
+            self.count(row, shard, len(view.row.sinks))
+        self.entry = entry
 
     def _is_new(self, identity: str) -> bool:
         fingerprint = hashlib.blake2b(identity.encode(), digest_size=_FINGERPRINT_BYTES).digest()
@@ -261,6 +270,8 @@ class UsageLedger:
         if view.job in self._accounts:  # The node has forgotten an earlier job with this id.
             self._close(self._accounts[view.job], JobStatus.UNKNOWN, 0)
         account = _Account(self._next_number, _new_entry(view, submitter))
+        if view.row.retry_of is not None:
+            account.skip_inherited(view)
         self._next_number += 1
         self._accounts[view.job] = self._changed[view.job] = account
 
@@ -340,7 +351,7 @@ def _lacks_receipts(view: JobView, is_led: bool) -> bool:
     """Return whether some runs of a job have receipts that do not reach this node.
 
     Guardians get the receipts of final results, but not those of verification copies or of earlier
-    stages. The host of a child job reports results without their receipts.
+    stages. The hosts of child jobs pass on receipts only for a wide job.
     """
     if view.row.copies or view.results < view.size:
         return not is_led

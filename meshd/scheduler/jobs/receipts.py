@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from meshd.core import ShardFinished
 from meshd.scheduler.power.supply import Usage
+from protocols.children import ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import Finished, Traffic
 from protocols.receipt import (
@@ -83,6 +84,20 @@ class ReceiptSigner:
             return finished
         receipt = replace(read_receipt(finished.receipt), epoch=finished.epoch, proof=None)
         return replace(finished, receipt=sign_receipt(receipt, self._signer))
+
+    def check_child_report(self, report: ChildReport) -> None:
+        """Check that each receipt in a report is genuine, and is for the output of its outcome.
+
+        Raises:
+            ProtocolError: "bad-receipt" if one is not.
+        """
+        for outcome, signed in zip(report.outcomes, report.receipts or (), strict=False):
+            if signed is None:
+                continue
+            receipt = read_receipt(signed)
+            is_reported = (receipt.job, receipt.output) == (report.child, outcome.output)
+            if not is_reported or not is_genuine(signed, receipt, self._verifier):
+                raise ProtocolError("bad-receipt", "a child job's result has a false receipt")
 
     def refusal(self, source: NodeId, finished: Finished) -> str:
         """Return the error code if a result lacks a valid receipt, or "" if it is acceptable.

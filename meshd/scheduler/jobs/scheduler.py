@@ -648,8 +648,9 @@ class Scheduler:
                 )
                 started = self.runner.on_blob_stored(cid, now) if OwnerKind.SHARD in owners else []
                 checkpoints = self.coordinator.on_blob_stored(event, now)
-                children = self.host.on_blob_stored(cid, now) if self.host else []
-                return [*started, *results, *replicated, *checkpoints, *children]
+                if self.host:
+                    self.host.on_blob_stored(cid, now)
+                return [*started, *results, *replicated, *checkpoints]
             case BlobFailed(cid=cid, code=code):
                 if self.host:
                     self.host.on_blob_failed(cid, code)
@@ -712,6 +713,8 @@ class Scheduler:
         if arrived.port == CHILD_PORT and self.host:
             try:
                 message = protocols.CHILD.decode(arrived.payload)
+                if isinstance(message, ChildReport) and message.receipts:
+                    self._receipts.check_child_report(message)
             except ProtocolError as error:
                 return [refusal(arrived.source, error)]
             if isinstance(message, ChildReport):

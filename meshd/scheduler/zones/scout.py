@@ -198,12 +198,14 @@ class Scout:
                 inside += self._router.geometry.sites_inside(regions, sites, instants)
         return sorted(inside)
 
-    def choose_districts(self, among: Sequence[int] | None = None) -> list[int]:
+    def choose_districts(
+        self, among: Sequence[int] | None = None, count: int = SAMPLED_DISTRICTS
+    ) -> list[int]:
         """Return a random sample of the districts of some sites, or of all that run jobs."""
         assert self._zones is not None
         layout = self._zones.layout
         districts = sorted({*map(layout.district_of, among)}) if among else layout.working_districts
-        return self._rng.sample(districts, min(SAMPLED_DISTRICTS, len(districts)))
+        return self._rng.sample(districts, min(count, len(districts)))
 
     def sample(
         self, count: int, avoid: Collection[int], now: Instant, among: Sequence[int] | None = None

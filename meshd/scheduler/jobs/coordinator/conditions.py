@@ -118,6 +118,8 @@ class Conditions:
             return Wait(Awaited.CONSUMERS)
         if job.reuse and (run := job.reuse.set_aside.get(shard)):
             return Wait(Awaited.ACCEPTANCE, run.node)
+        if number in job.withheld:
+            return Wait(Awaited.HOST)
         if not stages.may_start(job, number):
             return Wait(Awaited.STAGE)
         if absent := job.claims.absent.get(number):

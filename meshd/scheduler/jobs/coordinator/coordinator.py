@@ -10,7 +10,7 @@ the end of the job take effect only once a quorum has stored them (`apply_replic
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from random import Random
 
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from meshd.scheduler.jobs import attempts
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.backups import Backups
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher
+from meshd.scheduler.jobs.coordinator.child_sizes import ChildSizer
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries, mark_delivered
 from meshd.scheduler.jobs.coordinator.dispatcher import BATCHED, ShardDispatcher
 from meshd.scheduler.jobs.coordinator.fencing import lease_refusal
@@ -170,10 +171,9 @@ class JobCoordinator:
         """The strict submissions that are not durable yet."""
         self._blobs = JobBlobs(me, holds, replicator, self._leases.checkpoints)
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
-        self._splitter = (
-            None
-            if zones is None
-            else Splitter(me, router, self.store, self._leases, replicator, zones, scout, rng)
+        sizer = zones and ChildSizer(me, loads, self.broker, zones)
+        self._splitter = sizer and Splitter(
+            me, router, self.store, self._leases, replicator, sizer, scout, rng
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 
@@ -212,6 +212,8 @@ class JobCoordinator:
         """Return when a shard was last placed and how the candidates ranked; None if unknown."""
         explanation = self.broker.explain(name, shard)
         job = self.store.jobs.get(name)
+        if job and self._splitter and (hosted := self._splitter.explain(job, shard)):
+            return hosted
         if job and shard < len(job.watches) and (at := job.watches[shard].batched_at):
             holder = job.shards[shard].holder
             return at, [RankedCandidate(holder, None, False, True, BATCHED)] if holder else []
@@ -245,7 +247,9 @@ class JobCoordinator:
                 effects += self._settle(job, now)
         return effects
 
-    def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
+    def submit(
+        self, event: JobSubmitted, now: Instant, withheld: Iterable[int] = ()
+    ) -> list[Effect]:
         """Persist a new job, start replicating it and begin to place its shards.
 
         The job is reported as "accepted" immediately, or once its guardians have it if it is
@@ -265,6 +269,7 @@ class JobCoordinator:
         if (bound := self._starts.bind(event.job, row, now)) is None:
             return [*effects, ReportJob(event.job, "refused", code="unknown-job")]
         job = self.store.add(event.job, bound, strict_ns=event.strict_ns or 0)
+        job.withhold(withheld)
         return [*effects, *self._start(job, now)]
 
     def retry(self, view: JobView, now: Instant, damaged: Collection[int] = ()) -> list[Effect]:
@@ -716,7 +721,7 @@ class JobCoordinator:
         if job.failure_code or job.is_exhausted:
             return persist_first([*effects, *self._settle(job, now)])
         has_reused = bool(job.reuse and job.reuse.expected)
-        if self._splitter and not has_reused and self._splitter.takes(job):
+        if self._splitter and not has_reused and self._splitter.takes(job, now):
             self.queue.remove(job, now)
             self._sink_failover.on_result_waiting(job, now)
             effects += self._splitter.advance(job, now)

@@ -103,6 +103,8 @@ class ActiveJob:
     """The numbers of the rows that are not assigned to any node, as an ordered set."""
     being_placed: set[int] = field(default_factory=set)
     """The numbers of the rows for which the broker is currently choosing a node."""
+    withheld: set[int] = field(default_factory=set)
+    """The shards of a child job that are not placed yet, because this host lacks their inputs."""
     offered_ahead: set[int] = field(default_factory=set)
     """The numbers of the rows whose offers wait in custody for a contact."""
     count: Counter[Phase] = field(default_factory=Counter)
@@ -537,6 +539,18 @@ class ActiveJob:
         self.ready.add(number, self.shard_of(number))
         if self.reuse:
             self.reuse.due.add(self.shard_of(number))
+
+    def withhold(self, shards: Iterable[int]) -> None:
+        """Keep some shards of a new child job from placement until `on_inputs_stored`."""
+        for shard in shards:
+            self.withheld.add(shard)
+            del self.waiting[shard]
+
+    def on_inputs_stored(self, shard: int, now: Instant) -> None:
+        """Let a withheld shard be placed."""
+        self.withheld.remove(shard)
+        self._wait(shard)
+        self.place_by(now)
 
     def set_aside(self, shard: int, run: CachedRun) -> None:
         """Keep a waiting shard and its copies from placement, because it reuses an earlier run."""

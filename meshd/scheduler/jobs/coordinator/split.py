@@ -31,6 +31,9 @@ class ChildJob:
     """The epoch under which the child holds each of the parent's rows, by row number."""
     heard_at: Instant
     poll_at: Instant
+    started_at: Instant
+    size: int
+    """Maximum number of shards in this child, and in the next one of the same host."""
     received: int = 0
     """Number of outcomes that the child has reported."""
     log_first: int = 0
@@ -52,6 +55,10 @@ class SplitState:
     """Number of children that may run at a time."""
     sinks: int
     """Number of sinks that the job had lost when these children were started."""
+    is_wide: bool = False
+    """Whether the children are sized to the free slots of their zones."""
+    latest: dict[int, ChildJob] = field(default_factory=dict)
+    """The latest child of each shard, which `meshd job explain` shows."""
     children: dict[JobId, ChildJob] = field(default_factory=dict)
     excluded: dict[NodeId, Instant] = field(default_factory=dict)
     """The hosts that have lost or returned a child, each with the time until which it gets none."""

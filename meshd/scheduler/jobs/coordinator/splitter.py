@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 from random import Random
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 import protocols
 from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.coordinator.child_sizes import WIDE_SHARDS_MIN, ChildSizer, child_sizes
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
@@ -34,14 +36,15 @@ from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
 from meshd.scheduler.jobs.states import FILES_UNPASSED, IDLE, FailedRun, Phase
 from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
+from meshd.scheduler.placement.explain import RankedCandidate
 from meshd.scheduler.placement.messenger import Messenger
-from meshd.scheduler.zones.directory import ZoneDirectory
-from meshd.scheduler.zones.scout import Scout
-from protocols.bounds import TEXT_MAX
+from meshd.scheduler.zones.scout import SAMPLED_DISTRICTS, Scout
+from protocols.bounds import SHARDS_MAX, TEXT_MAX
 from protocols.children import (
     CHILD_BYTES_MAX,
     CHILD_PORT,
     OUTCOMES_MAX,
+    RECEIPTS_MAX,
     ChildReport,
     EndChild,
     PollChild,
@@ -52,13 +55,14 @@ from protocols.features import features_of
 from protocols.forward import addressed_site, site_address
 from protocols.job import ResultStored
 from protocols.packet_labels import PacketLabel
+from protocols.receipt import SignedReceipt
 from protocols.reservations import reservations_of, without_reservations
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 CHILDREN_MIN = 4
 """Number of children that any divisible job may run at a time."""
 
-CHILDREN_MAX = 100
+CHILDREN_MAX = 400
 """Maximum number of children that one job runs at a time."""
 
 WORK_PER_HOST_S = 100.0
@@ -82,9 +86,22 @@ COMMIT_NS = SECOND
 ARRIVING_MAX = 512
 """Maximum number of a job's results that are on their way from children to the sink."""
 
+INQUIRY_NS = SECOND
+"""Longest time for which a wide job waits for zone summaries before it starts."""
+
+SHARDS_PER_DISTRICT = 100
+"""Number of a wide job's shards for which one more district is asked, to keep its hosts apart."""
+
+
+class _Inquiry(NamedTuple):
+    """A wide job's request for the zone summaries of some districts."""
+
+    districts: list[int]
+    until: Instant
+
 
 class Splitter:
-    """Runs the shards of large jobs, and of jobs that no near node can run, in child jobs."""
+    """Runs large jobs, wide jobs and jobs that no near node can run in child jobs."""
 
     def __init__(
         self,
@@ -93,7 +110,7 @@ class Splitter:
         store: JobStore,
         leases: Leases,
         replicator: JobReplicator,
-        zones: ZoneDirectory,
+        sizer: ChildSizer,
         scout: Scout,
         rng: Random,
     ) -> None:
@@ -103,7 +120,10 @@ class Splitter:
         self._store = store
         self._leases = leases
         self._replicator = replicator
-        self._zones = zones
+        self._sizer = sizer
+        self._zones = sizer.zones
+        self._inquiries: dict[JobId, _Inquiry | None] = {}
+        """The open inquiry of each running job that has been examined, or None if it has none."""
         self._scout = scout
         self._rng = rng
         lifetime_ns = self._pace.stretch(CHILD_MESSAGE_NS)
@@ -111,25 +131,52 @@ class Splitter:
             me, PacketLabel.SPLITTER, CHILD_PORT, protocols.CHILD, lifetime_ns
         )
 
-    def takes(self, job: ActiveJob) -> bool:
-        """Return whether a job runs in children, and make it do so from now on if it should."""
+    def takes(self, job: ActiveJob, now: Instant) -> bool:
+        """Return whether a job runs in children, and make it do so from now on if it should.
+
+        The result is also True while a wide job waits to hear whether far zones have free slots.
+        """
         if job.split is not None:
             return True
+        if is_child(job.name):
+            return False
         spec = job.row.spec
         is_large = len(spec.shards) > CHILD_SHARDS_MAX and not job.staged
-        if is_child(job.name) or not (is_large or _is_stranded(job)) or not can_split(spec):
+        if len(job.waiting) >= WIDE_SHARDS_MIN and job.name not in self._inquiries:
+            self._inquiries[job.name] = self._inquiry(job, now, is_large=is_large)
+        if inquiry := self._inquiries.get(job.name):
+            if now < inquiry.until and not set(inquiry.districts) <= set(self._zones.known(now)):
+                return True
+            self._inquiries[job.name] = None
+            if self._sizer.has_far_capacity(job, now) and not job.rows_held():
+                _split(job, inquiry.districts, is_wide=True)
+                return True
+        if not (is_large or _is_stranded(job)) or not can_split(spec):
             return False
         if job.staged and not _fits(job, range(len(spec.shards)), msgspec.msgpack.encode(spec)):
             return False
-        work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
-        width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
-        job.split_into(SplitState(self._scout.choose_districts(), width, len(job.row.sinks)))
+        _split(job, self._scout.choose_districts(), is_wide=False)
         return True
+
+    def _inquiry(self, job: ActiveJob, now: Instant, *, is_large: bool) -> _Inquiry | None:
+        """Return the districts that a wide job asks for free slots, or None for any other job."""
+        if job.staged or not can_split(job.row.spec) or not self._sizer.is_wide(job, now):
+            return None
+        if not is_large and self._sizer.must_stay_whole(job, now):
+            return None
+        count = max(SAMPLED_DISTRICTS, len(job.waiting) // SHARDS_PER_DISTRICT)
+        districts = self._scout.choose_districts(count=count)
+        return _Inquiry(districts, now + self._pace.stretch(INQUIRY_NS))
 
     def advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Commit results, retire, poll and start children as is due, and set the job's timer."""
         split = job.split
-        assert split is not None
+        if split is None:
+            inquiry = self._inquiries[job.name]
+            assert inquiry is not None
+            job.on_attempt()
+            job.place_by(now + self._pace.stretch(INQUIRY_NS // 10))
+            return self._zones.fetch(inquiry.districts, now)
         effects: list[Effect] = []
         if split.sinks != len(job.row.sinks):
             effects += self._start_over(job, split, now)
@@ -151,8 +198,19 @@ class Splitter:
 
     def end(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Stop the children of a job that has ended, or that another node now leads."""
+        self._inquiries.pop(job.name, None)
         children = job.split.children.values() if job.split else ()
         return [self._messenger.send(each.host, EndChild(each.name), now) for each in children]
+
+    def explain(self, job: ActiveJob, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
+        """Return when a shard last went into a child and where it is, or None if it never has."""
+        child = job.split.latest.get(shard) if job.split else None
+        if child is None:
+            return None
+        host = self._router.directory.name_of(child.host)
+        why = f"placed by {host}, which hosts the child job {child.name}"
+        node = job.shards[shard].holder or child.host
+        return child.started_at, [RankedCandidate(node, None, False, True, why)]
 
     # --- starting and retiring children -----------------------------------------------------------
 
@@ -178,8 +236,11 @@ class Splitter:
         if not hosts and not split.children:
             split.districts = self._scout.choose_districts(inside)
             split.recruit_at += self._pace.stretch(POLL_NS)
-        for host in hosts:
-            effects += self._start(job, split, host, now)
+        sizes = [CHILD_SHARDS_MAX] * len(hosts)
+        if split.is_wide:
+            sizes = child_sizes(len(job.waiting), self._sizer.capacities(job, hosts, now))
+        for host, size in zip(hosts, sizes, strict=True):
+            effects += self._start(job, split, host, min(size, CHILD_SHARDS_MAX), now)
         return effects
 
     def _can_host(self, job: ActiveJob, site: int) -> bool:
@@ -195,11 +256,13 @@ class Splitter:
             return False
         return not missing_features(self._router, node, features_of(job.row.spec))
 
-    def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:
-        """Lease the next waiting shards to a host as one child job."""
+    def _start(
+        self, job: ActiveJob, split: SplitState, host: NodeId, size: int, now: Instant
+    ) -> list[Effect]:
+        """Lease up to `size` waiting shards to a host as one child job."""
         if not job.waiting or job.failure_code:
             return []
-        shards, spec = _next_child(job, now)
+        shards, spec = _next_child(job, size, now)
         if not shards:
             return []
         if not _fits(job, shards, spec):
@@ -212,7 +275,8 @@ class Splitter:
                 epochs[shard] = job.shards[shard].epoch
         name = child_id(job.name, self._rng.getrandbits(64))
         poll_at = now + self._pace.stretch(POLL_NS)
-        split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
+        split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at, now, size)
+        split.latest.update(dict.fromkeys(shards, split.children[name]))
         start = StartChild(
             name, spec, job.row.user, reservations_of(job.row.spec), _labels(job, shards)
         )
@@ -229,7 +293,7 @@ class Splitter:
         effects: list[Effect] = [self._messenger.send(child.host, EndChild(child.name), now)]
         undone = [shard for shard in child.epochs if _holds(job, child, shard)]
         if code == "completed" and (job.staged or not undone):
-            return [*effects, *self._start(job, split, child.host, now)]
+            return [*effects, *self._start(job, split, child.host, child.size, now)]
         for shard in undone:
             job.requeue(shard, is_replaced=code == "lease-expired")
         split.excluded[child.host] = now + self._pace.stretch(EXCLUSION_NS)
@@ -264,9 +328,13 @@ class Splitter:
         child.room = 0
         used = sum(len(each.arriving) + each.room for each in split.children.values())
         is_known = addressed_site(child.host) is None
-        child.room = max(0, min(OUTCOMES_MAX, ARRIVING_MAX - used)) * is_known
+        child.room = max(0, min(_outcomes_wanted(split, child), ARRIVING_MAX - used)) * is_known
         child.poll_at = now + self._pace.stretch(POLL_NS)
-        poll = PollChild(child.name, child.received, child.room, job.sink, child.log_first)
+        # The guardians have room for the receipts of a job that one coordinator could run.
+        wants_receipts = (split.is_wide and len(job.shards) <= SHARDS_MAX) or None
+        poll = PollChild(
+            child.name, child.received, child.room, job.sink, child.log_first, wants_receipts
+        )
         return [*effects, self._messenger.send(child.host, poll, now)]
 
     def on_report(
@@ -296,11 +364,13 @@ class Splitter:
             effects.append(self._store.keep_job(job))
         if report.first != child.received:
             return effects
-        for outcome in report.outcomes:
+        receipts = dict(enumerate(report.receipts or ()))
+        for index, outcome in enumerate(report.outcomes):
             shard = child.shards[outcome.shard] if outcome.shard < len(child.shards) else -1
             if outcome.output is not None and not _holds(job, child, shard):
                 _adopt_result(job, child, shard)
             if _holds(job, child, shard) and job.shards[shard].phase is Phase.HELD:
+                _keep_receipt(job, shard, receipts.get(index))
                 effects += self._on_outcome(job, child, shard, outcome, now)
         child.received += len(report.outcomes)
         child.code = report.code
@@ -358,6 +428,33 @@ class Splitter:
         return [effect for each in stored.items() for effect in deliver(job, *each, now)]
 
 
+def _split(job: ActiveJob, districts: list[int], *, is_wide: bool) -> None:
+    """Make a job run in children, of which more run at a time the more work it has."""
+    spec = job.row.spec
+    work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
+    width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
+    job.split_into(SplitState(districts, width, len(job.row.sinks), is_wide))
+
+
+def _outcomes_wanted(split: SplitState, child: ChildJob) -> int:
+    """Return how many outcomes a poll asks for, if the sink has room for them.
+
+    A poll reserves that room. A wide job's many children therefore share it until they have
+    results.
+    """
+    if not split.is_wide:
+        return OUTCOMES_MAX
+    share = ARRIVING_MAX if child.received else ARRIVING_MAX // len(split.children)
+    return max(1, min(share, RECEIPTS_MAX, len(child.shards) - child.received))
+
+
+def _keep_receipt(job: ActiveJob, shard: int, receipt: SignedReceipt | None) -> None:
+    """Keep the receipt of a child's run. A host that sends one has also named the run's input."""
+    if receipt is not None:
+        named = True if job.row.input_names else None
+        job.put(shard, replace(job.shards[shard], receipt=receipt, named=named))
+
+
 def _is_stranded(job: ActiveJob) -> bool:
     """Return whether placement has failed for a job that this node has never offered to any.
 
@@ -388,14 +485,14 @@ def _adopt_result(job: ActiveJob, child: ChildJob, shard: int) -> None:
         child.epochs[shard] = job.shards[shard].epoch
 
 
-def _next_child(job: ActiveJob, now: Instant) -> tuple[list[int], bytes]:
+def _next_child(job: ActiveJob, size: int, now: Instant) -> tuple[list[int], bytes]:
     """Return the shards of a job's next child, and its encoded specification.
 
     A job with stages is one child. Any other child is halved until it fits in a packet.
     """
     spec = without_reservations(job.row.spec)
     waiting = (number for number in job.waiting if not job.is_backup(number))
-    shards = list(range(len(spec.shards)) if job.staged else islice(waiting, CHILD_SHARDS_MAX))
+    shards = list(range(len(spec.shards)) if job.staged else islice(waiting, size))
     deadline_s = min(spec.deadline_s, max(1.0, (job.deadline - now) / SECOND))
     while True:
         own = tuple(spec.shards[shard] for shard in shards)

@@ -1,0 +1,129 @@
+"""Decides which jobs of a lattice are wide, and how many shards each of their children gets.
+
+A wide job has more long shards than its coordinator's neighbourhood has slots, and little data to
+move. Its children are sized to the free slots of their zones, so that all shards run at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from meshd.scheduler.jobs.child_files import own_blobs
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.split import CHILD_SHARDS_MAX
+from meshd.scheduler.placement.broker import NODES_MAX, ResourceBroker
+from meshd.scheduler.placement.candidates import Candidate
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.request import Lot, expected_bytes
+from meshd.scheduler.placement.widening import free_slots, is_worth_widening
+from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.layout import ZONE_SATELLITES_MAX
+from protocols import abilities
+from protocols.jobspec import PlacementSpec
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+WIDE_SHARDS_MIN = ZONE_SATELLITES_MAX + 1
+"""Smallest number of waiting shards for which a job may be wide. Fewer fit into one zone."""
+
+SPLIT_COST_NS = 10 * SECOND
+"""Time that a split must save, which is about twice what starting and polling children costs."""
+
+STATION_LINKS_MIN = 4
+"""Number of linked satellites from which a station expects no gap, which would end its children."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChildSizer:
+    """Compares the work of a job with the slots of this node's neighbourhood and of far zones."""
+
+    me: NodeId
+    loads: LoadTable
+    broker: ResourceBroker
+    zones: ZoneDirectory
+
+    def is_wide(self, job: ActiveJob, now: Instant) -> bool:
+        """Return whether a job's shards would wait longer than it takes to move them far away."""
+        spec = job.row.spec
+        near = self._neighbourhood(job, now)
+        if not near:
+            return False
+        shards = [job.spec_of(number) for number in job.waiting]
+        run_ns = sum(self.broker.expect(spec.work(each), each) for each in shards) // len(shards)
+        slots = sum(each.slots for each in near) // _slots_per_shard(job)
+        start_ns = self.broker.transfer_costs.router.pace.stretch(SPLIT_COST_NS)
+        moving_ns = start_ns + self._moving_ns(job, near[-1].node, now)
+        return is_worth_widening(min(len(shards), CHILD_SHARDS_MAX), slots, run_ns, moving_ns)
+
+    def must_stay_whole(self, job: ActiveJob, now: Instant) -> bool:
+        """Return whether a job that one coordinator can run would lose too much in children.
+
+        Guardians do not keep the checkpoints of children, zone summaries know nothing of
+        constraints, and a host of an earlier release passes on no receipts.
+        """
+        spec = job.row.spec
+        router = self.broker.transfer_costs.router
+        if job.being_placed or job.rows_held() or any(w.limits.checkpoint_s for w in spec.works):
+            return True
+        if self.broker.rule or spec.placement != PlacementSpec() or spec.accelerator:
+            return True
+        site = router.directory.site(self.me)
+        if site is None or router.directory.lacking(abilities.CHILD_RECEIPTS):
+            return True
+        is_station = not router.geometry.is_satellite(site)
+        return is_station and len(router.geometry.peers_of(site, now)) < STATION_LINKS_MIN
+
+    def has_far_capacity(self, job: ActiveJob, now: Instant) -> bool:
+        """Return whether the known zones have twice as many free slots as there are nearby."""
+        spare = sum(max(0, each.free - each.queued) for each in self.zones.tallies(now))
+        return spare >= 2 * sum(each.slots for each in self._neighbourhood(job, now))
+
+    def capacities(self, job: ActiveJob, hosts: Sequence[NodeId], now: Instant) -> list[int]:
+        """Return how many shards each host could start at once.
+
+        A far host counts the free slots of its zone. This node counts half of those in its
+        neighbourhood, which leaves it some choice and allows for other hosts nearby.
+        """
+        site_of = self.broker.transfer_costs.router.directory.site
+        tallies = self.zones.tallies(now)
+
+        def free(host: NodeId) -> int:
+            site = site_of(host)
+            if host == self.me or site is None:
+                return free_slots(self._neighbourhood(job, now)) // 2
+            zone = self.zones.layout.zone_of(site)
+            return sum(each.free - each.queued for each in tallies if each.first in zone)
+
+        return [max(0, free(host)) // _slots_per_shard(job) for host in hosts]
+
+    def _neighbourhood(self, job: ActiveJob, now: Instant) -> list[Candidate]:
+        return self.loads.candidates(job.row.spec.kind, job.sink, now, NODES_MAX)
+
+    def _moving_ns(self, job: ActiveJob, towards: NodeId, now: Instant) -> Duration:
+        """Return the time to move a job's data through hosts, at the rate towards some node.
+
+        Inputs and outputs are sent twice. Shared files go to each host, and on to its zone.
+        """
+        spec = job.row.spec
+        costs = self.broker.transfer_costs
+        own = {cid for shard in spec.shards for cid in own_blobs(spec, shard)}
+        output_bytes = sum(expected_bytes(spec.work(shard), shard) for shard in spec.shards)
+        copies = len(job.waiting) // ZONE_SATELLITES_MAX + ZONE_SATELLITES_MAX
+        size_bytes = 2 * (costs.size_bytes(own) + output_bytes)
+        size_bytes += copies * costs.size_bytes(set(spec.cids) - own)
+        return costs.sending_ns(Lot(0, size_bytes=size_bytes), towards, now)
+
+
+def child_sizes(shards: int, capacities: Sequence[int]) -> list[int]:
+    """Return the largest number of shards for each host, given how many it can start at once.
+
+    If the hosts cannot start all shards, they share them in proportion. If none has a free slot,
+    they share them equally.
+    """
+    weights = capacities if any(capacities) else [1] * len(capacities)
+    total = sum(weights)
+    return [-(-weight * max(shards, total) // total) for weight in weights]
+
+
+def _slots_per_shard(job: ActiveJob) -> int:
+    return max(work.limits.slots for work in job.row.spec.works)
