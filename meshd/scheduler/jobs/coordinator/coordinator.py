@@ -402,7 +402,9 @@ class JobCoordinator:
         if row.phase is not Phase.FINISHED and not row.resumed_ns and not row.reused:
             work = job.row.spec.work(shard)
             self._backups.on_finished(job, node, finished, now)
-            self._loads.on_ran(node, sort_of(work), claimed_ns(work, shard), finished.wall_ns, now)
+            claim_ns = claimed_ns(work, shard)
+            group = job.name if len(job.row.spec.shards) > 1 else None
+            self._loads.on_ran(node, sort_of(work), claim_ns, finished.wall_ns, now, group)
             took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
             self.broker.learn(job.row.spec, shard, took_ns)
             job.on_measured(took_ns)
@@ -473,7 +475,7 @@ class JobCoordinator:
             job.shards[number].phase is not Phase.HELD
             or not may_move(job, number, node, now)
             or self.broker.rule is not None
-            or self._loads.speeds.slowness(node, now) > self._loads.speeds.slowness(source, now)
+            or self._loads.speeds.is_much_slower(node, source, now)
             or self._constraints.permanent_reasons(spec, (node,), work)
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
             or not self._loads.accepts(node, work.kind, job.sink, now)
