@@ -98,6 +98,7 @@ class PlacementApi:
                     arrives_ms=None if node.arrives_ns is None else node.arrives_ns / MILLISECOND,
                     answered=node.asked,
                     why=node.why,
+                    speed=node.speed,
                 )
                 for node in considered
             ],
