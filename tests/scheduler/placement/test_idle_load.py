@@ -14,7 +14,7 @@ from protocols.job import Bid
 from protocols.record import Beacon
 from protocols.types import HOUR, MILLISECOND, SECOND, NodeId
 from tests.scheduler.jobs.coordinator_harness import CoordinatorHarness
-from tests.scheduler.jobs.runner_harness import make_runner, offer
+from tests.scheduler.jobs.runner_harness import make_runner, offer, run_finished
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""
@@ -95,7 +95,7 @@ def test_a_changed_load_is_published_and_so_is_the_return_to_idle() -> None:
     (busy,) = runner.beacon(LATER)
     assert busy.body.running == 1  # type: ignore[union-attr]
     assert runner.beacon(LATER + 10 * SECOND) == [busy]  # repeated every 10 s while busy
-    runner.held.clear()
+    runner.on_finished(run_finished("j/0/1"), LATER + 11 * SECOND)
     assert runner.beacon(LATER + 11 * SECOND) == [idle]
     assert runner.beacon(LATER + 21 * SECOND) == []
 
