@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+from pathlib import Path
 from statistics import median
 from time import process_time
 from typing import Any
@@ -64,13 +68,40 @@ def resident_mb(episodes: int) -> list[float]:
     return sizes
 
 
-def show(console: Console) -> None:
-    """Print the cost of episodes and steps."""
+def _measure() -> list[float]:
     steps_per_s(5)  # This loads the kernels and predicts the contacts.
-    table = Table("24 satellites, without invariants or a trace", "measured")
-    seconds = median(map(episode_s, range(15)))
-    table.add_row("CPU time of a new episode and its first second", f"{seconds:.3f} s")
-    for label, keys in (("one guardian", {"guardians": 1}), ("the default guardians", {})):
-        rate = steps_per_s(**keys)
-        table.add_row(f"steps a second, with {label}", f"{rate:.0f}")
+    return [median(map(episode_s, range(15))), steps_per_s(guardians=1), steps_per_s()]
+
+
+def _start(tree: Path) -> subprocess.Popen[str]:
+    """Run this file as a script that imports the simulator from a source tree."""
+    environment = os.environ | {"PYTHONPATH": str(tree)}
+    command = [sys.executable, "-P", __file__]
+    return subprocess.Popen(command, cwd=tree, env=environment, stdout=subprocess.PIPE, text=True)
+
+
+def show(console: Console) -> None:
+    """Print the cost of episodes and steps in the latest release and in this commit.
+
+    Both run at the same time, so that other work on the machine hits both.
+    """
+    # A release's tree has no tests, so the script must not import them.
+    from tests.bench.measure import ROOT
+    from tests.released.mixed_mesh import LATEST, released_tree
+
+    with _start(released_tree(LATEST)) as released, _start(ROOT) as current:
+        columns = [map(float, each.communicate()[0].split()) for each in (released, current)]
+    labels = (
+        "CPU seconds for a new episode and its first second",
+        "steps a CPU second, with one guardian",
+        "steps a CPU second, with the default guardians",
+    )
+    title = "24 satellites, without invariants or a trace"
+    table = Table(title, f"release {LATEST}", "this commit", "ratio")
+    for label, before, after in zip(labels, *columns, strict=True):
+        table.add_row(label, f"{before:.3g}", f"{after:.3g}", f"{after / before:.2f}")
     console.print(table)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(" ".join(map(str, _measure())))
