@@ -32,6 +32,12 @@ CORRECTION_NS = 20 * SECOND
 A single one would not do, because the next could supersede it in a relay's queue.
 """
 
+BRIEF_NS = 2 * BEACON_TICK_NS
+"""Length below which a busy period would be over before most nodes heard of it."""
+
+SETTLED_NS = 5 * SECOND
+"""Time after which the neighbours have relayed a beacon, even if they are overloaded."""
+
 
 class BeaconReach:
     """Decides which of a node's own beacons the distant nodes need."""
@@ -39,13 +45,35 @@ class BeaconReach:
     def __init__(self) -> None:
         self._far_until: Instant | None = 0
         """The end of the correction, or None while the latest beacon is not routine."""
+        self._idle_from: Instant | None = 0
+        """The time from which distant nodes take this node to be idle, or None if they do not."""
+        self._busy_since: Instant | None = None
+        self.is_brief = False
+        """Whether the latest beacon is part of a brief busy period, for the neighbours only."""
 
     def on_own(self, beacon: Beacon, idle: Beacon | None, now: Instant) -> None:
-        """Take note of a beacon under this node's key, which may predate a restart."""
+        """Take note of a beacon that this node publishes, given the idle load in its presence."""
         if not is_routine(beacon, idle):
             self._far_until = None
         elif self._far_until is None:
             self._far_until = now + CORRECTION_NS
+        if beacon == idle:  # It goes as far as the beacon that it replaces.
+            self._busy_since = None
+            if not self.is_brief:
+                self._idle_from = now + SETTLED_NS
+            return
+        self._busy_since = self._busy_since or now
+        seems_idle = self._idle_from is not None and self._idle_from <= now
+        ends_soon = 0 < beacon.wait_ns < self._busy_since + BRIEF_NS - now
+        has_backlog = beacon.running + beacon.queued > beacon.slots
+        self.is_brief = seems_idle and ends_soon and not has_backlog and self.stays_near(now)
+        if not self.is_brief:
+            self._idle_from = None
+
+    def on_earlier_run(self) -> None:
+        """Begin a correction, because other nodes hold a beacon from before a restart."""
+        self._far_until = None
+        self.is_brief = False
 
     def stays_near(self, now: Instant) -> bool:
         """Return whether the latest beacon is routine and corrects no earlier one."""

@@ -397,7 +397,7 @@ class Gossip:
         entry = decode_entry(sign(statement, self._signer))
         if isinstance(body, Beacon):
             self._reach.on_own(body, self._table.idle_load(self._me), now)
-        hops = self._scope.hop_limit(body, stays_near=self._reach.stays_near(now))
+        hops = self._scope.hop_limit(body, self._reach, now)
         self._store(replace(entry, hops=hops), now)
         self._rows += self._saved.keep(entry, neighbour=False)
         return [*self._reserve(), accepted_signal(statement)]
@@ -625,7 +625,7 @@ class Gossip:
         if statement.issued_at > now + FUTURE_MAX_NS:  # It was signed under a wrong clock.
             statement = replace(statement, issued_at=max(0, self._started_at - 1))
         if isinstance(statement.body, Beacon):
-            self._reach.on_own(statement.body, self._table.idle_load(self._me), now)
+            self._reach.on_earlier_run()
         restored = accepted_signal(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 

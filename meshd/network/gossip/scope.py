@@ -6,13 +6,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from meshd.network.gossip.beacon_reach import BEACON_HOPS, ROUTINE_HOPS, has_horizon
+from meshd.network.gossip.beacon_reach import BEACON_HOPS, ROUTINE_HOPS, BeaconReach, has_horizon
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
-from protocols.types import MINUTE, Duration, NodeId
+from protocols.types import MINUTE, Duration, Instant, NodeId
 
 NEIGHBOURHOOD_TTL_NS = 10 * MINUTE
 """Longest time to live of a statement that is gossiped only within a neighbourhood.
@@ -46,14 +46,13 @@ class GossipScope:
         """Whether nodes know only their neighbourhood, and forget the nodes that leave it."""
         return Presence in self.kinds
 
-    def hop_limit(self, body: Body, *, stays_near: bool = False) -> int:
-        """Return the hop limit with which this node publishes a statement.
-
-        Args:
-            stays_near: Whether distant nodes can do without this node's latest beacon.
-        """
-        if stays_near and isinstance(body, Beacon) and self.has_horizon():
-            return ROUTINE_HOPS
+    def hop_limit(self, body: Body, reach: BeaconReach, now: Instant) -> int:
+        """Return the hop limit with which this node publishes a statement."""
+        if isinstance(body, Beacon):
+            if reach.is_brief:
+                return 1
+            if reach.stays_near(now) and self.has_horizon():
+                return ROUTINE_HOPS
         return self.hops if isinstance(body, self.kinds) else HOPS_EVERYWHERE
 
     def ttl_ns(self, body: Body, wanted_ns: Duration) -> Duration:

@@ -22,6 +22,7 @@ from tests.network.gossip.gossip_harness import LINK, T0, A, B, C, Z, sent
 
 IDLE = Beacon(1, 0, 0, 0, 1.0, ("onnx",), Power(15, 333))
 BUSY = replace(IDLE, running=1, queued=3, wait_ns=MINUTE)
+BRIEF = replace(IDLE, running=1, wait_ns=500 * MILLISECOND)
 DRAINED = Beacon(0, 0, 0, 0, 1.0, ())
 TO_C = LinkId(2)
 
@@ -85,6 +86,22 @@ def test_the_beacon_of_a_shutdown_is_corrected_for_eight_hops_after_a_restart():
     machine = node()
     receive(machine, A, DRAINED, T0)
     assert reach(machine, BUSY) == 8
+
+
+@pytest.mark.parametrize(
+    ("beacons", "hops"),
+    [
+        ({0: BRIEF, 500: IDLE, 1_000: BRIEF, 1_500: IDLE}, [1, 1, 1, 1]),
+        ({0: BRIEF, 900: BRIEF, 1_400: IDLE}, [1, 4, 4]),
+        ({0: replace(BRIEF, queued=1), 200: BRIEF, 400: IDLE}, [4, 4, 4]),
+        ({0: BUSY, 200: IDLE, 400: BRIEF, 900: IDLE, 6_000: BRIEF}, [4, 4, 4, 4, 1]),
+        ({0: BRIEF, 200: DRAINED, 400: IDLE}, [1, 8, 8]),
+    ],
+    ids=["brief", "prolonged", "backlog", "after other work", "drained"],
+)
+def test_only_the_neighbours_hear_of_a_brief_busy_period(beacons, hops):
+    machine = node()
+    assert [reach(machine, each, T0 + ms * MILLISECOND) for ms, each in beacons.items()] == hops
 
 
 def test_a_relay_sends_the_beacons_of_one_tick_in_one_frame():
