@@ -54,7 +54,7 @@ ChildId: TypeAlias = Annotated[Job_, Meta(pattern=r"\A[^/+]*\+[0-9a-f]{16}\Z")]
 class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """A coordinator's request that a node coordinate some of a job's shards as a job of its own."""
 
-    optional_items = 3
+    optional_items = 4
 
     child: ChildId
     spec: Annotated[bytes, Meta(max_length=CHILD_BYTES_MAX)]
@@ -65,6 +65,8 @@ class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """The memory that a shard of each stage reserves, or None if none reserves any."""
     input_names: Annotated[tuple[Text, ...], Meta(max_length=SHARDS_MAX)] | None = None
     """The label of each shard's input, as in the parent's row, or None if it has no labels."""
+    at_once: bool | None = None
+    """True if the host is to take only as many shards as its neighbourhood can start at once."""
 
 
 class PollChild(LastFieldOptional, frozen=True, array_like=True, tag="poll-child"):
@@ -116,7 +118,7 @@ class LogChunk(msgspec.Struct, frozen=True, array_like=True):
 class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-report"):
     """The answer of a child's host to `StartChild` and `PollChild`."""
 
-    optional_items = 2
+    optional_items = 3
 
     child: ChildId
     code: Code
@@ -131,6 +133,8 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
         None
     )
     """The receipt of each outcome, if they are wanted. A receipt names the child as its job."""
+    taken: Count | None = None
+    """The number of leading shards that the host has taken, or None if it has taken all."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

@@ -9,6 +9,7 @@ import pytest
 
 from meshd.core import BlobStored, JobSubmitted
 from meshd.scheduler.jobs import ledger
+from meshd.scheduler.jobs.coordinator.child_sizes import ChildSizer
 from protocols.children import ChildReport, ShardOutcome
 from protocols.cid import cid_of
 from protocols.errors import ProtocolError
@@ -70,10 +71,27 @@ def test_a_wide_job_survives_the_loss_of_a_node(victim: str) -> None:
     assert_whole(world, job, SHARDS)
 
 
+@pytest.mark.extended
+def test_a_host_returns_the_shards_that_it_cannot_start_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(ChildSizer, "has_far_capacity", lambda *_: True)
+    monkeypatch.setattr(ChildSizer, "capacities", lambda _, job, hosts, now: [99] * len(hosts))
+    world, names = mesh(ONE_RING)
+    asked = Submit(source=names[0], sink=names[0], shards=SHARDS, estimate_s=11.0, input_bytes=64)
+    job = submit_job(world, asked)
+    run_until(world, lambda: hosts_of(world), seconds=2)
+    scheduler = world.node(names[0]).scheduler
+    (child,) = scheduler.host.children.values()
+    assert len(child.spec.shards) == 12, "70% of the 18 slots within four hops"
+    assert len(scheduler.coordinator.store.jobs[job].waiting) == SHARDS - 12
+    assert_whole(world, job, SHARDS)
+
+
 def test_a_job_is_wide_only_if_a_split_saves_time_and_costs_it_nothing() -> None:
     world, names = mesh(ONE_RING)
     coordinator = world.node(names[0]).scheduler.coordinator
-    sizer = coordinator._splitter._sizer
+    sizer = coordinator.sizer
     spec = JobSpec("j", "onnx", (ShardSpec(),) * SHARDS, estimate_s=12.0)
     world.inject(world.host(names[0]), JobSubmitted(JobId("j"), msgspec.msgpack.encode(spec)))
     world.run_for(MILLISECOND)

@@ -22,7 +22,12 @@ from meshd.core.refusals import refusal
 from meshd.scheduler.jobs.child_files import ChildFiles, own_blobs
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.split import CHILD_MESSAGE_NS, can_split, is_divisible
+from meshd.scheduler.jobs.coordinator.split import (
+    CHILD_MESSAGE_NS,
+    can_split,
+    is_divisible,
+    with_shards,
+)
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
@@ -75,6 +80,8 @@ class HostedChild:
     files: ChildFiles
     user: str | None = None
     input_names: tuple[str, ...] = ()
+    taken: int | None = None
+    """The number of leading shards that this node has taken, or None if it has taken all."""
     code: str = ""
     """The reason why the child cannot get its files, or ""."""
     submit_at: Instant | None = None
@@ -175,20 +182,24 @@ class ChildHost:
         code = self._refusal_of(parent) if can_split(spec) else "bad-job"
         if len(self.children) >= HOSTED_MAX or start.child in self._coordinator.names():
             code = "book-full"
-        answer = self._messenger.send(parent, ChildReport(start.child, code), now)
         if code:
-            return [answer]
+            return [self._messenger.send(parent, ChildReport(start.child, code), now)]
         spec = with_reservations(spec, start.reserved)
+        offered = len(spec.shards)
+        if start.at_once and is_divisible(spec) and (sizer := self._coordinator.sizer):
+            spec = with_shards(spec, spec.shards[: max(1, sizer.own_capacity(spec, now))])
         until = now + self._pace.stretch(CHILD_LEASE_NS)
         files = ChildFiles.of(spec, starts_whole=parent == self._me or not is_divisible(spec))
         child = HostedChild(parent, spec, until, files, start.user)
-        if start.input_names and len(start.input_names) == len(spec.shards):
-            child.input_names = start.input_names
+        if start.input_names and len(start.input_names) == offered:
+            child.input_names = start.input_names[: len(spec.shards)]
+        child.taken = len(spec.shards) if len(spec.shards) < offered else None
         self.children[start.child] = child
         self._holds.declare(OwnerKind.CHILD, start.child, files.missing)
         wanted = (BlobWanted(cid, parent, FETCH_NS, owner=OwnerKind.CHILD) for cid in files.missing)
         child.submit_at = now if files.can_start else None
-        return [answer, *wanted]
+        answer = ChildReport(start.child, "", taken=child.taken)
+        return [self._messenger.send(parent, answer, now), *wanted]
 
     def _submit(self, name: JobId, child: HostedChild, now: Instant) -> list[Effect]:
         """Start a child, without the shards whose inputs are still on their way."""
@@ -248,7 +259,9 @@ class ChildHost:
         unpassed = (job.row.run_warnings or {}).get(FILES_UNPASSED)
         code = _end_code(child, job) * is_all
         receipts = tuple(_receipt_of(job, each) for each in outcomes if poll.wants_receipts) or None
-        report = ChildReport(poll.child, code, poll.first, outcomes, log, unpassed, receipts)
+        report = ChildReport(
+            poll.child, code, poll.first, outcomes, log, unpassed, receipts, child.taken
+        )
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored
         pushes: list[Effect] = [push(poll.sink, cid, now) for cid in outputs if cid is not None]

@@ -20,7 +20,7 @@ from meshd.scheduler.placement.widening import free_slots, is_worth_widening
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.layout import ZONE_SATELLITES_MAX
 from protocols import abilities
-from protocols.jobspec import PlacementSpec
+from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 WIDE_SHARDS_MIN = ZONE_SATELLITES_MAX + 1
@@ -28,6 +28,9 @@ WIDE_SHARDS_MIN = ZONE_SATELLITES_MAX + 1
 
 SPLIT_COST_NS = 10 * SECOND
 """Time that a split must save, which is about twice what starting and polling children costs."""
+
+HOST_SHARE = 0.7
+"""Fraction of its neighbourhood's free slots that a host counts on, as neighbourhoods overlap."""
 
 STATION_LINKS_MIN = 4
 """Number of linked satellites from which a station expects no gap, which would end its children."""
@@ -45,12 +48,12 @@ class ChildSizer:
     def is_wide(self, job: ActiveJob, now: Instant) -> bool:
         """Return whether a job's shards would wait longer than it takes to move them far away."""
         spec = job.row.spec
-        near = self._neighbourhood(job, now)
+        near = self._neighbourhood(spec, now)
         if not near:
             return False
         shards = [job.spec_of(number) for number in job.waiting]
         run_ns = sum(self.broker.expect(spec.work(each), each) for each in shards) // len(shards)
-        slots = sum(each.slots for each in near) // _slots_per_shard(job)
+        slots = sum(each.slots for each in near) // _slots_per_shard(spec)
         start_ns = self.broker.transfer_costs.router.pace.stretch(SPLIT_COST_NS)
         moving_ns = start_ns + self._moving_ns(job, near[-1].node, now)
         return is_worth_widening(min(len(shards), CHILD_SHARDS_MAX), slots, run_ns, moving_ns)
@@ -76,28 +79,32 @@ class ChildSizer:
     def has_far_capacity(self, job: ActiveJob, now: Instant) -> bool:
         """Return whether the known zones have twice as many free slots as there are nearby."""
         spare = sum(max(0, each.free - each.queued) for each in self.zones.tallies(now))
-        return spare >= 2 * sum(each.slots for each in self._neighbourhood(job, now))
+        return spare >= 2 * sum(each.slots for each in self._neighbourhood(job.row.spec, now))
 
     def capacities(self, job: ActiveJob, hosts: Sequence[NodeId], now: Instant) -> list[int]:
-        """Return how many shards each host could start at once.
-
-        A far host counts the free slots of its zone. This node counts half of those in its
-        neighbourhood, which leaves it some choice and allows for other hosts nearby.
-        """
+        """Return how many shards each host could start at once, judging a far one by its zone."""
+        spec = job.row.spec
         site_of = self.broker.transfer_costs.router.directory.site
         tallies = self.zones.tallies(now)
 
-        def free(host: NodeId) -> int:
+        def capacity(host: NodeId) -> int:
             site = site_of(host)
             if host == self.me or site is None:
-                return free_slots(self._neighbourhood(job, now)) // 2
+                return self.own_capacity(spec, now)
             zone = self.zones.layout.zone_of(site)
-            return sum(each.free - each.queued for each in tallies if each.first in zone)
+            free = sum(each.free - each.queued for each in tallies if each.first in zone)
+            return max(0, free) // _slots_per_shard(spec)
 
-        return [max(0, free(host)) // _slots_per_shard(job) for host in hosts]
+        return [capacity(host) for host in hosts]
 
-    def _neighbourhood(self, job: ActiveJob, now: Instant) -> list[Candidate]:
-        return self.loads.candidates(job.row.spec.kind, job.sink, now, NODES_MAX)
+    def own_capacity(self, spec: JobSpec, now: Instant) -> int:
+        """Return how many shards this node takes as a host, if all are to start at once."""
+        return int(HOST_SHARE * free_slots(self._neighbourhood(spec, now))) // _slots_per_shard(
+            spec
+        )
+
+    def _neighbourhood(self, spec: JobSpec, now: Instant) -> list[Candidate]:
+        return self.loads.candidates(spec.kind, self.me, now, NODES_MAX)
 
     def _moving_ns(self, job: ActiveJob, towards: NodeId, now: Instant) -> Duration:
         """Return the time to move a job's data through hosts, at the rate towards some node.
@@ -125,5 +132,5 @@ def child_sizes(shards: int, capacities: Sequence[int]) -> list[int]:
     return [-(-weight * max(shards, total) // total) for weight in weights]
 
 
-def _slots_per_shard(job: ActiveJob) -> int:
-    return max(work.limits.slots for work in job.row.spec.works)
+def _slots_per_shard(spec: JobSpec) -> int:
+    return max(work.limits.slots for work in spec.works)

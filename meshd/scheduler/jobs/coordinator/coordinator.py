@@ -171,7 +171,7 @@ class JobCoordinator:
         """The strict submissions that are not durable yet."""
         self._blobs = JobBlobs(me, holds, replicator, self._leases.checkpoints)
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
-        sizer = zones and ChildSizer(me, loads, self.broker, zones)
+        self.sizer = sizer = zones and ChildSizer(me, loads, self.broker, zones)
         self._splitter = sizer and Splitter(
             me, router, self.store, self._leases, replicator, sizer, scout, rng
         )

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from meshd.scheduler.jobs.states import ShardRow
-from protocols.jobspec import JobSpec
+from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 CHILD_SHARDS_MAX = 1_000
@@ -82,6 +84,14 @@ def can_split(spec: JobSpec) -> bool:
     is_pinned = is_pinned or bool(spec.outputs_of)
     needs_coordinator = spec.piped or spec.live_output or spec.publish or spec.reuse
     return spec.verify == "none" and not (is_pinned or needs_coordinator)
+
+
+def with_shards(spec: JobSpec, shards: tuple[ShardSpec, ...]) -> JobSpec:
+    """Return a job with only some of its shards, and only the large files that those need."""
+    child = replace(spec, shards=shards)
+    if not spec.parts:
+        return child
+    return replace(child, parts=spec.parts_of(replace(child, parts={}).cids))
 
 
 def is_divisible(spec: JobSpec) -> bool:

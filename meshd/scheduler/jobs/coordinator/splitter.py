@@ -29,6 +29,7 @@ from meshd.scheduler.jobs.coordinator.split import (
     ChildJob,
     SplitState,
     can_split,
+    with_shards,
 )
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
@@ -237,10 +238,13 @@ class Splitter:
             split.districts = self._scout.choose_districts(inside)
             split.recruit_at += self._pace.stretch(POLL_NS)
         sizes = [CHILD_SHARDS_MAX] * len(hosts)
+        at_once = False
         if split.is_wide:
-            sizes = child_sizes(len(job.waiting), self._sizer.capacities(job, hosts, now))
+            capacities = self._sizer.capacities(job, hosts, now)
+            sizes = child_sizes(len(job.waiting), capacities)
+            at_once = sum(capacities) > len(job.waiting)  # Other hosts can take what one returns.
         for host, size in zip(hosts, sizes, strict=True):
-            effects += self._start(job, split, host, min(size, CHILD_SHARDS_MAX), now)
+            effects += self._start(job, split, host, size, now, at_once=at_once)
         return effects
 
     def _can_host(self, job: ActiveJob, site: int) -> bool:
@@ -257,9 +261,20 @@ class Splitter:
         return not missing_features(self._router, node, features_of(job.row.spec))
 
     def _start(
-        self, job: ActiveJob, split: SplitState, host: NodeId, size: int, now: Instant
+        self,
+        job: ActiveJob,
+        split: SplitState,
+        host: NodeId,
+        size: int,
+        now: Instant,
+        *,
+        at_once: bool = False,
     ) -> list[Effect]:
-        """Lease up to `size` waiting shards to a host as one child job."""
+        """Lease up to `size` waiting shards to a host as one child job.
+
+        Args:
+            at_once: Whether the host is to return the shards that it cannot start at once.
+        """
         if not job.waiting or job.failure_code:
             return []
         shards, spec = _next_child(job, size, now)
@@ -278,7 +293,12 @@ class Splitter:
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at, now, size)
         split.latest.update(dict.fromkeys(shards, split.children[name]))
         start = StartChild(
-            name, spec, job.row.user, reservations_of(job.row.spec), _labels(job, shards)
+            name,
+            spec,
+            job.row.user,
+            reservations_of(job.row.spec),
+            _labels(job, shards),
+            at_once or None,
         )
         return [self._messenger.send(host, start, now)]
 
@@ -355,6 +375,8 @@ class Splitter:
     ) -> list[Effect]:
         child.heard_at = now
         child.host = source
+        if report.taken:
+            _take_back(job, child, report.taken)
         for shard in child.epochs:
             if job.shards[shard].phase is Phase.OFFERED and _holds(job, child, shard):
                 job.put(shard, job.shards[shard].to(Phase.HELD, holder=source))
@@ -448,6 +470,15 @@ def _outcomes_wanted(split: SplitState, child: ChildJob) -> int:
     return max(1, min(share, RECEIPTS_MAX, len(child.shards) - child.received))
 
 
+def _take_back(job: ActiveJob, child: ChildJob, taken: int) -> None:
+    """Return the shards that a host has not taken to the queue."""
+    for shard in child.shards[taken:]:
+        if _holds(job, child, shard):
+            job.requeue(shard)
+        child.epochs.pop(shard, None)
+    del child.shards[taken:]
+
+
 def _keep_receipt(job: ActiveJob, shard: int, receipt: SignedReceipt | None) -> None:
     """Keep the receipt of a child's run. A host that sends one has also named the run's input."""
     if receipt is not None:
@@ -492,14 +523,13 @@ def _next_child(job: ActiveJob, size: int, now: Instant) -> tuple[list[int], byt
     """
     spec = without_reservations(job.row.spec)
     waiting = (number for number in job.waiting if not job.is_backup(number))
-    shards = list(range(len(spec.shards)) if job.staged else islice(waiting, size))
+    shards = list(
+        range(len(spec.shards)) if job.staged else islice(waiting, min(size, CHILD_SHARDS_MAX))
+    )
     deadline_s = min(spec.deadline_s, max(1.0, (job.deadline - now) / SECOND))
     while True:
         own = tuple(spec.shards[shard] for shard in shards)
-        child = replace(spec, shards=own, sink=None, guardians=1, deadline_s=deadline_s)
-        if spec.parts:
-            used = replace(child, parts={}).cids
-            child = replace(child, parts=spec.parts_of(used))
+        child = replace(with_shards(spec, own), sink=None, guardians=1, deadline_s=deadline_s)
         data = msgspec.msgpack.encode(child)
         if _fits(job, shards, data) or len(shards) == 1 or job.staged:
             return shards, data
