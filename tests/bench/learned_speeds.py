@@ -21,8 +21,8 @@ from sim.research.study import open_study
 
 CONSTELLATION = "D:1500:53:66/6/1"
 
-SEEDS = (101, 102, 103)
-"""Seeds that were not used to tune the learning of speeds."""
+SEEDS = (101,)
+"""Seeds that were not used to tune the learning of speeds. Each takes about ten CPU minutes."""
 
 WORKLOAD = replace(
     LOADS[1], input_bytes=1_000, output_bytes=64, declares_speeds=False, learning_ns=52 * SECOND

@@ -1,4 +1,4 @@
-"""What a node tells placement about itself: its bids, its load, and the shard it can give up.
+"""Computes the bids and the load that a node reports, and the shard that it can give up.
 
 `Bidder` sends no message and holds no shard, so the placement benchmark uses it without a node.
 """
