@@ -16,7 +16,7 @@ from tests.bench.measure import ROOT
 from tests.bench.wide_job import WideJob
 from tests.released.mixed_mesh import LATEST, released_tree
 
-SEED = 7
+SEED = 11
 """The seed of every run."""
 
 MILLION = ("spacex-odc", "spacex-odc-3-10-5-100")
