@@ -171,9 +171,9 @@ class JobCoordinator:
         """The strict submissions that are not durable yet."""
         self._blobs = JobBlobs(me, holds, replicator, self._leases.checkpoints)
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
-        self.sizer = sizer = zones and ChildSizer(me, loads, self.broker, zones)
-        self._splitter = sizer and Splitter(
-            me, router, self.store, self._leases, replicator, sizer, scout, rng
+        self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
+        self._splitter = self.sizer and Splitter(
+            me, router, self.store, self._leases, replicator, self.sizer, scout, rng
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 
@@ -411,7 +411,7 @@ class JobCoordinator:
 
     def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
         """Take the outcomes that the host of a child job reports, unless the child was given up."""
-        if self._splitter is None:
+        if not self._splitter:
             return []
         job, effects = self._splitter.on_report(source, report, now)
         return persist_first([*effects, *self._advance(job, now)]) if job else []
