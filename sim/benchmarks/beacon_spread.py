@@ -12,6 +12,7 @@ from typing import NamedTuple
 from meshd.core import Publish
 from meshd.network.gossip.beacon_reach import BEACON_HOPS, BeaconReach, load_hops, relay_wait_ns
 from meshd.network.gossip.peer import FLUSH_NS
+from meshd.network.gossip.scope import GossipScope
 from meshd.scheduler.jobs.holder.bidder import Bidder
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from protocols.record import Beacon
@@ -37,6 +38,7 @@ class BeaconSpread:
         self._publishers = [BeaconPublisher() for _ in bidders]
         for publisher, idle in zip(self._publishers, self._idle, strict=True):
             publisher.set_known(idle)
+        self._scope = GossipScope(has_horizon=lambda: load_hops(len(bidders)) < BEACON_HOPS)
         self._reaches = [BeaconReach() for _ in bidders]
         self._timers: list[Instant | None] = [None] * len(bidders)
         self._rings: list[dict[int, IssuedBeacon]] = [{} for _ in bidders]
@@ -65,7 +67,7 @@ class BeaconSpread:
     def _publish(self, node: int, beacon: Beacon, now: Instant) -> None:
         reach = self._reaches[node]
         reach.on_own(beacon, self._idle[node], now)
-        hops = load_hops(len(self._bidders)) if reach.stays_near(now) else BEACON_HOPS
+        hops = self._scope.hop_limit(beacon, reach, now)
         self._rings[node][0] = issued = IssuedBeacon(beacon, now, hops)
         sent_at = self._run.mesh.next_contact(node, now + FLUSH_NS)
         self._run.call_at(sent_at + self._light_ns, self._arrive, node, issued, 1)

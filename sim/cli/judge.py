@@ -95,7 +95,7 @@ Whole = Annotated[
     typer.Option(
         "--whole",
         help="Also run each workload on whole simulated nodes. On 66 satellites, allow several "
-        "minutes for each workload and seed, or one with small inputs.",
+        "minutes for each workload and seed, or one or two with small inputs.",
     ),
 ]
 UndeclaredSpeeds = Annotated[

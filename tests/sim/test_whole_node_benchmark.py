@@ -44,6 +44,7 @@ def test_the_model_is_within_five_percent_of_whole_nodes() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_whole_nodes_move_large_inputs_as_flows_in_about_the_time_of_the_model() -> None:
     light = PlacementWorkload("light", load=0.6)
     run = WholeNodeRun(light, 1, ring(4))
@@ -86,7 +87,7 @@ def test_a_beacon_advances_a_hop_in_each_tick_and_stops_at_the_horizon() -> None
     run = PlacementRun(BUSY, 1, Oracle, ring(SMALL_MESH_MEMBERS + 1))
     beacons = MeshdPolicy(run)._beacons
     shard = jobs_of(BUSY, 1, run.hosts)[0].shards[0]
-    run.schedules[0].add((shard, 1), SlotTask("0", 5, SECOND, 0))
+    run.schedules[0].add((shard, 1), SlotTask("0", 5, 10 * SECOND, 0))
     run.call_at(SECOND, beacons.update, 0)
     reached = []
 
