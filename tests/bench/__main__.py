@@ -13,6 +13,7 @@ from collections.abc import Callable
 from rich.console import Console
 
 from tests.bench import (
+    busy_gossip,
     dashboard,
     emulator,
     episodes,
@@ -44,6 +45,7 @@ from tests.bench import (
     votes,
     waits,
     whole,
+    wide,
     wire,
     workflows,
 )
@@ -65,12 +67,15 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "job-times": job_times.show,
     "job-times-large": job_times.show_large_inputs,
     "speeds": learned_speeds.show,
+    "wide": wide.show,
+    "widest": wide.show_widest,
     "workflows": workflows.show,
     "wire": lambda console: show_rows(console, wire.rows()),
     "kernel": kernel.show,
     "whole": lambda console: whole.show(console, whole.THOUSAND),
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
     "quiet": quiet.show,
+    "busy-gossip": busy_gossip.show,
     "episodes": episodes.show,
     "full": full.show,
     "sockets": sockets.show,
@@ -98,6 +103,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 COMPARISONS: dict[str, Callable[[Console], None]] = {
     "releases": releases.show,
     "quiet-releases": quiet.compare,
+    "wide-releases": wide.compare,
 }
 """Subjects that look for regressions since the latest release.
 
@@ -107,7 +113,7 @@ They run only when named, and are never written to the manual, which describes o
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
-    *("job-times", "job-times-large", "speeds"),
+    *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

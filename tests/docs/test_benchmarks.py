@@ -15,7 +15,7 @@ from tests.bench.measure import Row, measure_process, show_rows
 
 
 def test_every_subject_has_its_place() -> None:
-    marks = re.findall(r"<!-- make bench ARGS=(\w+) -->", PAGE.read_text(encoding="utf-8"))
+    marks = re.findall(r"<!-- make bench ARGS=([\w-]+) -->", PAGE.read_text(encoding="utf-8"))
     assert sorted(marks) == sorted(bench.SHOWS)
 
 
