@@ -64,10 +64,16 @@ class SubmitterBroker(ResourceBroker):
     """The daemon's broker at a node that submits jobs, fed with the benchmark's beacons."""
 
     def __init__(
-        self, run: PlacementRun, home: int, router: Router, rule: UserFunction | None
+        self,
+        run: PlacementRun,
+        home: int,
+        router: Router,
+        rule: UserFunction | None,
+        uses_power: bool,
     ) -> None:
         self._run = run
         self._home = home
+        self._uses_power = uses_power
         self._directory = router.directory
         self._names = names = [name_of(node) for node in range(len(run.hosts))]
         self.loads = LoadTable(names[home], router, (KIND,))
@@ -80,10 +86,10 @@ class SubmitterBroker(ResourceBroker):
             names[home], self.loads, constraints, costs, rng, REAL_TIME, own, estimates
         )
         for name, policy in zip(names, run.work_policies, strict=True):
-            self.loads.set_idle_beacon(name, policy.idle, 0)  # A daemon has it from a presence.
+            self.loads.set_idle_beacon(name, self._seen(policy.idle), 0)  # As from a presence.
         self._newest: list[IssuedBeacon | None] = [None] * len(names)
 
-    def read_gossip(self, beacons: BeaconSpread, now: Instant, uses_power: bool) -> None:
+    def read_gossip(self, beacons: BeaconSpread, now: Instant) -> None:
         """Take in the failures and the newest beacons that have arrived since the last call."""
         run = self._run
         failed = (node for node in run.dead if now >= run.failure_known_at(self._home, node))
@@ -93,13 +99,14 @@ class SubmitterBroker(ResourceBroker):
             if issued is None or issued is known:
                 continue
             self._newest[node] = issued
-            beacon = issued.beacon
-            if beacon.power is not None and not uses_power:
-                power = replace(
-                    beacon.power, charge=MAINS.charge, temperature_k=MAINS.temperature_k
-                )
-                beacon = replace(beacon, power=power)
-            self.loads.on_beacon(self._names[node], beacon, issued.issued_at)
+            self.loads.on_beacon(self._names[node], self._seen(issued.beacon), issued.issued_at)
+
+    def _seen(self, beacon: Beacon) -> Beacon:
+        """Return a beacon without its costs of energy, if this broker is to ignore them."""
+        if beacon.power is None or self._uses_power:
+            return beacon
+        power = replace(beacon.power, charge=MAINS.charge, temperature_k=MAINS.temperature_k)
+        return replace(beacon, power=power)
 
     def on_ran(self, shard: BenchmarkShard, node: NodeId, now: Instant) -> None:
         """Learn from a measured run how long such work takes, and how fast its node is."""
@@ -138,7 +145,7 @@ class MeshdPolicy(PlacementPolicy):
         self._bidders = [_bidder(run, node) for node in range(len(run.hosts))]
         self._beacons = BeaconSpread(run, self._bidders)
         self._submitters = {
-            home: SubmitterBroker(run, home, self._routers[home], self._rule)
+            home: SubmitterBroker(run, home, self._routers[home], self._rule, self.uses_power)
             for home in sorted(set(run.mesh.access))
         }
         self._jobs: dict[JobId, BenchmarkJob] = {}
@@ -175,7 +182,7 @@ class MeshdPolicy(PlacementPolicy):
         run = self._run
         self._check_progress(now)
         broker = self._submitters[home]
-        broker.read_gossip(self._beacons, now, self.uses_power)
+        broker.read_gossip(self._beacons, now)
         for shard in shards:
             if shard.node >= 0:
                 self._tell_rule(shard, shard.node, "lease-expired", 0, now)
@@ -355,7 +362,7 @@ class MeshdPolicy(PlacementPolicy):
         run = self._run
         home = shard.job.home
         broker = self._submitters[home]
-        broker.read_gossip(self._beacons, now, self.uses_power)
+        broker.read_gossip(self._beacons, now)
         if not broker.loads.accepts(self._names[thief], KIND, self._names[home], now):
             return
         if broker.loads.speeds.is_much_slower(self._names[thief], self._names[node], now):

@@ -35,9 +35,9 @@ def ring(size: int) -> Layout:
 @pytest.mark.long
 @pytest.mark.extended
 def test_the_model_is_within_five_percent_of_whole_nodes() -> None:
-    """One shard on another node moves a run's mean by percents, so several runs are added."""
+    """A run scores about ten jobs and scatters by 10% either way, so eight runs are added."""
     layout = ring(10)
-    seeds = range(1, 4)
+    seeds = range(1, 9)
     whole_s = sum(WholeNodeRun(BUSY, seed, layout).run().mean_s for seed in seeds)
     model_s = sum(PlacementRun(BUSY, seed, MeshdPolicy, layout).run().mean_s for seed in seeds)
     assert model_s == pytest.approx(whole_s, rel=0.05)
