@@ -94,7 +94,7 @@ Whole = Annotated[
     bool,
     typer.Option(
         "--whole",
-        help="Also run each workload on whole simulated nodes. On 66 satellites, allow several "
+        help="Run each workload on whole simulated nodes too. On 66 satellites, allow several "
         "minutes for each workload and seed, or one or two with small inputs.",
     ),
 ]
