@@ -33,6 +33,7 @@ from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.forward import TransferHint
 from protocols.job import Bid, Probe, Steal
 from protocols.jobspec import JobSpec, Kind, ShardSpec
+from protocols.record import Beacon
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 from sim.benchmarks.beacon_spread import BeaconSpread, IssuedBeacon
 from sim.benchmarks.frozen_router import (
