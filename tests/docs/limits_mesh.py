@@ -282,7 +282,7 @@ OPERATORS = (
     ),
     Limit(
         "attempts to publish a revocation list",
-        "meshd.cli.revoke_certificates:ATTEMPTS_MAX",
+        "meshd.cli:ATTEMPTS_MAX",
         "",
         "stale-revocations",
     ),
