@@ -14,6 +14,7 @@ from meshd.core import (
     StopShard,
 )
 from meshd.scheduler.jobs.coordinator.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.coordinator.split import SplitState
 from meshd.scheduler.jobs.guardian.events import (
     BecameLeader,
 )
@@ -194,6 +195,12 @@ def test_claimed_shards_are_adopted_and_others_are_placed_anew(harness: Coordina
     assert coordinator_harness.offers(harness.coordinator.wake(T0 + CLAIM_WINDOW_NS)) == [
         (B, 1, FIRST)
     ]
+
+
+def test_a_job_that_runs_in_children_adopts_no_single_run(harness: CoordinatorHarness) -> None:
+    harness.coordinator.store.jobs[coordinator_harness.J].split_into(SplitState([], 1, 0))
+    late = harness.coordinator.on_renewal(C, claim(0), T0)
+    assert messages(late) == [(C, Release(coordinator_harness.J, 0, 1, "stale-epoch"))]
 
 
 def test_a_shard_is_adopted_once(harness: CoordinatorHarness) -> None:

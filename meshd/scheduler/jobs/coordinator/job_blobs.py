@@ -9,6 +9,7 @@ from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.types import SECOND, Cid, JobId, NodeId
 
 
@@ -27,7 +28,8 @@ class JobBlobs:
 
     def hold(self, job: ActiveJob) -> list[Effect]:
         """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
-        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
+        # A child whose inputs do not arrive must give up in time for another host to run it.
+        lifetime_ns = FETCH_NS if job.withheld else round(job.row.spec.deadline_s * SECOND)
         guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
         blobs = job.blobs

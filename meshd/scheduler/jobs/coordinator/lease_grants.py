@@ -507,7 +507,7 @@ class LeaseGrants:
                 return []  # The node sent this before it learned of the new epoch.
             if (answer := self._on_return(job, node, claim, now)) is not None:
                 return answer
-            is_orphan = row.phase is Phase.WAITING and shard in job.claims.awaited
+            is_orphan = row.phase is Phase.WAITING and shard in job.claims.awaited and not job.split
             # A leader of an earlier release makes pipelines even in a job that reuses outputs.
             is_stranded = isinstance(claim, Leased) and claim.unfed and shard not in job.gangs
             if is_orphan and not is_stranded and node not in stages.refused(job, shard):

@@ -45,12 +45,14 @@ def former_lease(job: ActiveJob, node: NodeId, claim: HolderMessage) -> FormerLe
     That may also be the lease of an earlier leader, whose holder has missed the claim window. The
     inputs of its run are then known only if no other shard makes them.
     """
+    if job.split is not None:  # Only child jobs hold its rows.
+        return None
     shard = claim.shard
     if former := job.claims.former.get(shard, {}).get(node):
         return former if claim.epoch >= former.epoch else None
     if not job.claims.is_inherited(shard, claim.epoch) or node in stages.refused(job, shard):
         return None
-    is_adoptable_late = not (job.spec_of(shard).takes or job.split or job.row.spec.piped)
+    is_adoptable_late = not (job.spec_of(shard).takes or job.row.spec.piped)
     return FormerLease(claim.epoch, None) if is_adoptable_late else None
 
 

@@ -531,7 +531,7 @@ def _next_child(job: ActiveJob, size: int, now: Instant) -> tuple[list[int], byt
         own = tuple(spec.shards[shard] for shard in shards)
         child = replace(with_shards(spec, own), sink=None, guardians=1, deadline_s=deadline_s)
         data = msgspec.msgpack.encode(child)
-        if _fits(job, shards, data) or len(shards) == 1 or job.staged:
+        if _fits(job, shards, data) or len(shards) <= 1 or job.staged:
             return shards, data
         shards = shards[: len(shards) // 2]
 
