@@ -24,13 +24,14 @@ FOLDER = Path(__file__).parent
 RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
 
 FIRST_CHANGED = {name: (1, "Started") for name in RECORDINGS if name < "0.5.0"} | {
-    "0.5.0/London.rec": (12, "TimerFired")
+    "0.5.0/London.rec": (12, "TimerFired"),
+    "0.6.0/London.rec": (103, "TimerFired"),
 }
 """For each recording, the number and type of the first event to which a node now reacts otherwise.
 
 A node stores its steady clock as it starts, which no release before 0.5.0 did. It sets no timer for
-the retry of an answered heartbeat, as 0.5.0 did. A recording that is not listed must replay to
-its end.
+the retry of an answered heartbeat, as 0.5.0 did. It relays beacons on a tick, which 0.6.0 did not.
+A recording that is not listed must replay to its end.
 """
 
 
