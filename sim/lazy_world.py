@@ -68,6 +68,12 @@ NEIGHBOURHOOD_MAX = 1_024
 INTRODUCTION_NS = MINUTE
 """Interval at which a coordinator is told its neighbourhood anew, because links change."""
 
+QUEUE_REVIEW_NS = 2 * SECOND
+"""Time after which a node's queue is shown to an idle satellite, as its beacons would have done."""
+
+LONG_WAIT_NS = 10 * SECOND
+"""Shortest queue wait for which a dormant satellite becomes whole, so that it can steal work."""
+
 _COORDINATOR_PORTS = tuple(map(msgspec.msgpack.encode, (CHILD_PORT, "guard")))
 """The encoded ports on which a node is asked to coordinate a child job, or to stand by for one."""
 
@@ -156,6 +162,8 @@ class LazyWorld(World):
         """The time of the latest packet at each whole host that may become dormant again."""
         self._introduced_at: dict[tuple[int, int], Instant] = {}
         """The time at which each node was told its neighbourhood, by (host index, incarnation)."""
+        self._queued: set[int] = set()
+        """The indices of the hosts whose queues are due for a review."""
         self._layout = layout_of(self.lattice.shells)
         self.call_after(ROUND_NS, self._call_the_roll)
 
@@ -219,8 +227,12 @@ class LazyWorld(World):
                 return
         if host.is_dormant:
             self.links.answer(host, event)
-        else:
-            super().deliver(host, event)
+            return
+        super().deliver(host, event)
+        has_surplus = host.node and len(host.node.scheduler.runner.held) > host.config.work.slots
+        if has_surplus and host.index not in self._queued:
+            self._queued.add(host.index)
+            self.call_after(QUEUE_REVIEW_NS, self._show_queue, host)
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
         self._keep_whole(host)
@@ -324,18 +336,39 @@ class LazyWorld(World):
         sites = host.running.router.planned_peers(host.local_time(self.now)).sites
         return [self._host_at(site) for site in sites]
 
+    def _neighbourhood(self, host: Host) -> list[int]:
+        """Return the sites of the satellites that a host's gossip reaches, the nearest first."""
+        peers = self.lattice.peers_of(self._sites[host.index], self.now)
+        satellites = [site for site in peers if not self.lattice.is_station(site)]
+        near = self.fleet.within_hops(satellites, NEIGHBOURHOOD_HOPS - 1, self.now)
+        return near[:NEIGHBOURHOOD_MAX]
+
     def _introduce_neighbourhood(self, host: Host) -> None:
         """Tell a node about the satellites within the reach of gossip, to place shards there."""
         life = host.index, host.incarnation
         if life in self._introduced_at and self.now < self._introduced_at[life] + INTRODUCTION_NS:
             return
         self._introduced_at[life] = self.now
-        peers = self.lattice.peers_of(self._sites[host.index], self.now)
-        satellites = [site for site in peers if not self.lattice.is_station(site)]
-        near = self.fleet.within_hops(satellites, NEIGHBOURHOOD_HOPS - 1, self.now)
-        for other in map(self._host_at, near[:NEIGHBOURHOOD_MAX]):
+        for other in map(self._host_at, self._neighbourhood(host)):
             if host.node is not None and not host.node.gossip.presence(other.id):
                 self.deliver(host, self._presence_of(other))
+
+    def _show_queue(self, host: Host) -> None:
+        """Give the beacon of a long queue to the nearest idle satellite, which may then steal."""
+        self._queued.remove(host.index)
+        if host.node is None:
+            return
+        now = host.local_time(self.now)
+        load = host.node.scheduler.runner.current_load(now)
+        if not load.queued or load.wait_ns < LONG_WAIT_NS:
+            return
+        for other in map(self._host_at, self._neighbourhood(host)):
+            is_idle = other.is_dormant or (other.node and not other.node.scheduler.runner.held)
+            if is_idle and other.config.work.slots:
+                if host.id not in self._keep_whole(other).running.router.directory.members:
+                    self.deliver(other, self._presence_of(host))
+                self.deliver(other, StatementAccepted(host.id, load, now))
+                return
 
     def announce_liveness(self) -> None:
         """Tell all nodes, present and future, which satellites are alive now, as roll calls do."""

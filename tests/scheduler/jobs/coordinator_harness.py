@@ -64,10 +64,10 @@ class CoordinatorHarness:
         for node in nodes or (B, C, D):
             self.loads.on_beacon(node, IDLE, at)
 
-    def submit(self, count: int = 1, **changes: object) -> list[Effect]:
+    def submit(self, count: int = 1, job: JobId = J, **changes: object) -> list[Effect]:
         spec = JobSpec("name", "command", (ShardSpec(command=("true",)),) * count)
         data = msgspec.msgpack.encode(msgspec.structs.replace(spec, **changes))
-        return self.coordinator.submit(JobSubmitted(J, data), T0)
+        return self.coordinator.submit(JobSubmitted(job, data), T0)
 
     def expire_lease(self, shard: int) -> list[Effect]:
         """Expire the lease of a shard, and return the resulting effects."""

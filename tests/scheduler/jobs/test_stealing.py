@@ -14,6 +14,7 @@ from meshd.scheduler.jobs.holder.stealing import (
     STEAL_BACKOFF,
     WorkStealing,
 )
+from meshd.scheduler.jobs.job_ids import child_id
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS, LoadTable
 from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import Limits, PlacementSpec
@@ -106,6 +107,17 @@ def test_a_shard_moves_under_a_later_epoch_and_only_before_it_is_finished() -> N
     assert (B, Release(J, 0, 1, "moved")) in messages(effects)
     assert offers(effects) == [(C, 0, 2)]
     assert reports(effects) == [("replaced", 0, "moved"), ("offered", 0, "")]
+
+
+def test_the_host_of_a_child_job_replaces_an_unknown_thief_by_an_idle_node() -> None:
+    harness = CoordinatorHarness()
+    child = child_id(J, 1)
+    harness.submit(job=child)
+    harness.coordinator.on_message(B, Accept(child, 0, 1), T0)
+    effects = harness.coordinator.on_yield(B, Yield(child, 0, 1, NodeId("stranger")), T0)
+    assert offers(effects) == [(C, 0, 2)]
+    harness.coordinator.on_message(C, Accept(child, 0, 2), T0)
+    assert harness.coordinator.on_yield(C, Yield(child, 0, 2, B), T0) == []
 
 
 def test_a_shard_with_conditions_stays_where_they_were_checked() -> None:

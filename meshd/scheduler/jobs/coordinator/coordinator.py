@@ -45,13 +45,14 @@ from meshd.scheduler.jobs.coordinator.job_log import JobLog
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
-from meshd.scheduler.jobs.coordinator.requests import may_move, request_for
+from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
 from meshd.scheduler.jobs.coordinator.split import can_split
 from meshd.scheduler.jobs.coordinator.splitter import Splitter
 from meshd.scheduler.jobs.coordinator.starts import FollowerStarts
 from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
+from meshd.scheduler.jobs.coordinator.thieves import choose_thief
 from meshd.scheduler.jobs.coordinator.verification import sample_copies
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
 from meshd.scheduler.jobs.following import START_KEY
@@ -155,7 +156,7 @@ class JobCoordinator:
         self._sink_failover = SinkFailover(
             me, router, self.store, self.deliveries, replicator, is_revoked
         )
-        self._constraints = constraints = PlacementConstraints(router)
+        constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints)
@@ -461,26 +462,23 @@ class JobCoordinator:
         """
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
-        node = proposal.node
         if (
             job is None
             or lease_refusal(job, source, proposal)
             or not job.allows(JobEvent.LEASE_GRANTED)
         ):
             return []
-        spec = job.row.spec
-        shard = job.spec_of(number)
-        work = spec.work(shard)
         if (
             job.shards[number].phase is not Phase.HELD
-            or not may_move(job, number, node, now)
             or self.broker.rule is not None
-            or self._loads.speeds.is_much_slower(node, source, now)
-            or self._constraints.permanent_reasons(spec, (node,), work)
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
-            or not self._loads.accepts(node, work.kind, job.sink, now)
         ):
             return []
+        router = self.broker.transfer_costs.router
+        node = choose_thief(job, number, proposal.node, router, self._loads, now)
+        if node is None:
+            return []
+        work = job.row.spec.work(job.spec_of(number))
         move = self.broker.move(request_for(job, work, [number]), source, node, now)
         if move is None:
             return []

@@ -6,7 +6,6 @@ from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes
 from protocols.jobspec import JobSpec, StageSpec
-from protocols.types import Instant, NodeId
 
 
 def request_for(
@@ -64,18 +63,3 @@ def _dependencies(job: ActiveJob, number: int) -> Dependencies:
         is_merged=any(len(spec.shards[consumer].takes) > 1 for consumer in consumers),
         tail_ns=max(map(job.ready.rank_ns, consumers), default=0),
     )
-
-
-def may_move(job: ActiveJob, number: int, thief: NodeId, now: Instant) -> bool:
-    """Return whether a coordinator may move row `number` of a job to the node that asked for work.
-
-    A shard stays if its node was chosen for a region, for sunlight or to spread the job. It never
-    moves to a node that has failed it or holds a verification copy. A node that only declined it,
-    for example during a drain, may take it once the time that it gave has passed.
-    """
-    placement = job.row.spec.placement
-    if placement.region is not None or placement.sunlit or placement.spread:
-        return False
-    if any(job.shards[copy].holder == thief for copy in job.copies[job.shard_of(number)]):
-        return False
-    return job.watches[number].setbacks.allows_move(thief, now)
