@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshd.scheduler.placement.node_loads import LoadTable
 from sim import Simulation
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
@@ -9,14 +10,19 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 HOME = "spacex-odc-3-10-5-100"
 
 
-def test_a_shard_leaves_the_queue_behind_a_run_that_does_not_end():
+def test_a_shard_that_was_placed_behind_another_moves(monkeypatch):
+    candidates = LoadTable.candidates
+
+    def nearest_only(*arguments, **keys):
+        return candidates(*arguments, **keys)[:1]
+
     scenario = {"constellation": "spacex-odc", "duration": "100s", "invariants": False}
-    scenario["timeline"] = [{"do": "slow", "nodes": [HOME], "lag": "0ms", "speed": 1e-6}]
-    keys = {"shards": 1, "guardians": 1, "model_bytes": 100, "input_bytes": 100}
     with Simulation(scenario, trace=False) as mesh:
         mesh.run_for(5)
-        mesh.submit(HOME, HOME, on=HOME, estimate_s=0.0001, **keys)
-        name = mesh.submit(HOME, HOME, estimate_s=15, **keys)
-        mesh.run_for(25)
+        with monkeypatch.context() as patch:
+            patch.setattr(LoadTable, "candidates", nearest_only)
+            name = mesh.submit(HOME, HOME, shards=2, estimate_s=20, guardians=1, model_bytes=100)
+            mesh.run_for(1)
+        mesh.run_for(29)
         job = mesh.job(name)
     assert (job.status, job.replaced) == ("completed", 1)
