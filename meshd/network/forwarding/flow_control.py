@@ -124,7 +124,7 @@ class FlowControl:
         wake_at = due_at + pace.stretch(ACK_MARGIN_NS) * tries
         patience_ns = LATENESS_FACTOR * link.late_ns * tries
         if due_at + patience_ns > wake_at:
-            patient_until = due_at + min(patience_ns, pace.stretch(PATIENCE_MAX_NS))
+            patient_until = due_at + min(patience_ns, self._router.pace.stretch(PATIENCE_MAX_NS))
             wake_at = max(wake_at, min(patient_until, expiry(packet)))
         if tries > 1:
             self._custody.update(replace(custody, wake_at=wake_at, tries=tries))
