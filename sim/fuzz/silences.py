@@ -9,6 +9,8 @@ from collections import Counter
 from itertools import combinations, pairwise
 from random import Random
 
+from msgspec import UNSET
+
 from sim.faults.registry import format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Cut, Outage, Pause, Submit
@@ -76,7 +78,7 @@ def _job(rng: Random, members: tuple[str, ...]) -> Submit:
         gather=rng.random() < 0.2,
         estimate_s=rng.choice((20.0, 60.0, 300.0)),
         checkpoint_s=rng.choice((0.0, 0.0, 15.0)),
-        on=rng.choice(members) if rng.random() < 0.3 else "",
+        on=rng.choice(members) if rng.random() < 0.3 else UNSET,
         deadline_s=7_200.0,
         model_bytes=1_000,
         input_bytes=100,
