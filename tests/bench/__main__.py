@@ -13,6 +13,7 @@ from collections.abc import Callable
 from rich.console import Console
 
 from tests.bench import (
+    beacon_loss,
     busy_gossip,
     dashboard,
     emulator,
@@ -76,6 +77,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
     "quiet": quiet.show,
     "busy-gossip": busy_gossip.show,
+    "beacon-loss": beacon_loss.show,
     "episodes": episodes.show,
     "full": full.show,
     "sockets": sockets.show,
@@ -113,7 +115,7 @@ They run only when named, and are never written to the manual, which describes o
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
-    *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip"),
+    *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

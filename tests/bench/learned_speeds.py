@@ -21,13 +21,13 @@ from sim.research.study import open_study
 
 CONSTELLATION = "D:1500:53:66/6/1"
 
-SEEDS = (101,)
+SEEDS = (102,)
 """Seeds that were not used to tune the learning of speeds. Each takes about ten CPU minutes."""
 
 WORKLOAD = replace(
-    LOADS[1], input_bytes=1_000, output_bytes=64, declares_speeds=False, learning_ns=52 * SECOND
+    LOADS[1], input_bytes=1_000, output_bytes=64, declares_speeds=False, learning_ns=112 * SECOND
 )
-"""The judge's jobs at 80% load with small files. With the warm-up, scoring begins after 60 s."""
+"""The judge's jobs at 80% load with small files. With the warm-up, scoring begins after 120 s."""
 
 
 def show(console: Console, seeds: Sequence[int] = SEEDS) -> None:

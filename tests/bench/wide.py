@@ -16,8 +16,8 @@ from tests.bench.measure import ROOT
 from tests.bench.wide_job import WideJob
 from tests.released.mixed_mesh import LATEST, released_tree
 
-SEED = 11
-"""The seed of every run."""
+SEED = 12
+"""The seed of every run, which was not used for tuning."""
 
 MILLION = ("spacex-odc", "spacex-odc-3-10-5-100")
 """The filed fleet, and the satellite at which jobs are submitted."""

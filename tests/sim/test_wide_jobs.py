@@ -17,6 +17,7 @@ from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.receipt import read_receipt
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.scenario.actions import Submit
+from sim.scenario.lineage import Lineage
 from sim.world import World, submit_job
 from tests.sim.zone_worlds import ONE_RING, RINGS, assert_whole, hosts_of, mesh, run_until
 
@@ -25,11 +26,14 @@ pytestmark = pytest.mark.long
 SHARDS = 44
 
 
+def wide_request(home: str) -> Submit:
+    return Submit(source=home, sink=home, shards=SHARDS, estimate_s=12.0, input_bytes=64)
+
+
 def wide_job() -> tuple[World, str, JobId]:
     """Submit a job at a satellite whose neighbourhood has few slots."""
     world, names = mesh(RINGS, idle={site for site in range(1, 42) if not 4 <= site % 14 <= 10})
-    asked = Submit(source=names[0], sink=names[0], shards=SHARDS, estimate_s=12.0, input_bytes=64)
-    return world, names[0], submit_job(world, asked)
+    return world, names[0], submit_job(world, wide_request(names[0]))
 
 
 @pytest.mark.extended
@@ -58,6 +62,15 @@ def test_a_wide_job_runs_in_every_zone_and_keeps_its_receipts_and_explanations()
         report = ChildReport(receipts[0].job, "", 0, (outcome,), receipts=(false,))
         with pytest.raises(ProtocolError, match="false receipt"):
             scheduler._receipts.check_child_report(report)
+
+
+@pytest.mark.extended
+def test_every_shard_of_a_wide_job_can_be_reused() -> None:
+    world, home, job = wide_job()
+    assert_whole(world, job, SHARDS)
+    again = submit_job(world, wide_request(home), lineage=Lineage(0, earlier=job))
+    assert_whole(world, again, SHARDS)
+    assert [bool(row.reused) for row in world.job(again).rows] == [True] * SHARDS
 
 
 @pytest.mark.extended
