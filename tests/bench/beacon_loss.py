@@ -59,7 +59,7 @@ def show(
             flooded_s = _mean_job_s(workload, seeds, layout)
         ours_s = _mean_job_s(workload, seeds, layout)
         loss = f"{ours_s / flooded_s - 1:+.1%}"
-        print(workload.name, loss, file=sys.stderr)
+        sys.stderr.write(f"{workload.name}: {loss}\n")
         table.add_row(workload.name, f"{flooded_s:.2f}", f"{ours_s:.2f}", loss)
     console.print(table)
 
