@@ -19,11 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from functools import partial
 from typing import ClassVar
-
-import msgspec
-from msgspec import UNSET
 
 from meshd.core import (
     BlobStored,
@@ -31,18 +27,15 @@ from meshd.core import (
     Effect,
     Event,
     FindPath,
-    JobSubmitted,
     LetterArrived,
     LetterPosted,
     NodeLocated,
     OpenLink,
     PayloadOffered,
     PlanLoaded,
-    ReportJob,
     RosterLoaded,
     RunShard,
     SendFrame,
-    ServiceWanted,
     StandingLinkRequested,
     Started,
     StopShard,
@@ -56,11 +49,9 @@ from meshd.orbits.contacts.access_profile import AccessLink
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.geometry import Geometry, LatticeGeometry, PlanGeometry
 from meshd.orbits.lattice import PathFinder
-from meshd.orbits.sky import parse_duration
 from meshd.routing.path_cache import search_path
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.states import JobView
 from protocols.features import FILES, NODE_FEATURES
 from protocols.forward import PacketIds
@@ -104,9 +95,7 @@ from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.outcome import LetterOutcome, PacketOutcome
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import (
-    JobLog,
     OutcomeRecorder,
-    job_view,
     letter_payload,
     packets_held_at,
     packets_held_by,
@@ -115,8 +104,8 @@ from sim.outcomes.recorder import (
 )
 from sim.scenario.actions import Submit
 from sim.scenario.lineage import Lineage
-from sim.scenario.published_inputs import PatternInputs, published_inputs
-from sim.scenario.workload import as_follower, stored_job
+from sim.scenario.published_inputs import PatternInputs
+from sim.world_jobs import WorldJobs
 from sim.world_options import WorldOptions as WorldOptions
 
 PACKET_LIFETIME_NS = 60 * SECOND
@@ -179,8 +168,7 @@ class World(Simulator):
         """The standing links that each node has been told to keep, by node name."""
         self._unconfigured: set[str] = set()
         """The nodes that start late or with an empty disk, and are then told their links."""
-        self._shared_ids: set[JobId] = set()
-        """The identities that jobs of several origins share, as bare ids can."""
+        self.jobs = WorldJobs(self, self.recorder, self.store, self.introduce)
         self.authorities = self._new_authorities()
         self.medium = self._new_medium()
         self.links = self.link_layer_type(self, self.medium, options.heartbeat_ns)
@@ -616,30 +604,7 @@ class World(Simulator):
             user: The user whose fair share the job counts against; "" for the node's owner.
             inputs: The published files that the first shards take.
         """
-        host = self.hosts[name]
-        for data in blobs:
-            self.store(name, data)
-        self.introduce(host, [spec.sink or host.id, *spec.placement.nodes])
-        job = self._identity(name, JobId(id)) if id else JobId(f"job-{len(self.recorder.jobs) + 1}")
-        key = self.recorder.job_key(job, host.id)
-        log = JobLog(job, host.id, self.now, len(spec.shards), spec.name, is_strict=strict_ns > 0)
-        log.sink = self.name_of(spec.sink or host.id)
-        self.recorder.jobs.setdefault(key, log)
-        if key != job:
-            self._shared_ids.add(job)
-        data = msgspec.msgpack.encode(spec)
-        event = JobSubmitted(
-            job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET, user or UNSET
-        )
-        self.inject(host, inputs.added_to(event, spec) if inputs else event)
-        return key
-
-    def _identity(self, name: str, job: JobId) -> JobId:
-        host = self.host(name)
-        now = host.local_time(self.now)
-        if host.node is None:
-            return identity_of(job, host.id, now)
-        return host.node.scheduler.identity_for(job, now)
+        return self.jobs.submit(name, spec, blobs, id, strict_ns, user, inputs)
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
         if host.node is None:
@@ -652,56 +617,15 @@ class World(Simulator):
         super()._read_letter(host, arrived)
 
     def _record(self, host: Host, effect: Effect) -> None:
-        if not isinstance(effect, ReportJob) or host.node is None:
+        if not self.jobs.record(host, effect):
             super()._record(host, effect)
-            return
-        recorder = self.recorder
-        scheduler = host.node.scheduler
-        log = recorder.jobs.get(effect.job)
-        if effect.job in self._shared_ids:
-            is_answer = effect.what in ("accepted", "refused")
-            view = None if is_answer else scheduler.find(effect.job)
-            origin = view.row.home if view and view.row.home else host.id
-            log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
-        if log is not None and effect.what == "accepted":
-            durability = scheduler.durability(effect.job)
-            # A job that asks for five guardians is durable with three, and then survives one loss.
-            log.durable_among = (
-                min(durability.wanted, max(durability.disks, 3))
-                if durability and durability.is_safe
-                else 0
-            )
-        if log is not None and effect.what == "offered" and effect.shard is not None:
-            job = scheduler.coordinator.store.jobs.get(effect.job)
-            if job and not job.has_ended and (booking := job.watches[effect.shard].booking):
-                log.expected[len(log.steps)] = booking.arrives_at
-        if log is not None and effect.what == "started" and (view := scheduler.find(effect.job)):
-            log.shards = view.size
-        recorder.record_report(log, effect, self.now)
-
-    def serve(self, name: str, service: str, turn: JobSpec, program: Content, *rhythm: int) -> None:
-        """Store a service's program on the named node, and make that node manage the service.
-
-        Args:
-            service: Name of the service.
-            turn: The job spec that each turn of the service runs.
-            rhythm: The interval between turns in nanoseconds, then optionally the number of turns.
-        """
-        host = self.hosts[name]
-        self.store(name, program)
-        self.inject(host, ServiceWanted(service, msgspec.msgpack.encode(turn), *rhythm))
 
     def job(self, job: JobId) -> JobView | None:
         """Return the job's state at its leader, or else at a replica; None if no node has it.
 
         For a job that a `Remove` action has removed, it is the last state.
         """
-        log = self.recorder.jobs.get(job)
-        if log is not None and log.removal is not None:
-            return log.removal.view
-        if log is not None and log.job in self._shared_ids:
-            return job_view(self.hosts.values(), log.job, log.node)
-        return job_view(self.hosts.values(), job)
+        return self.jobs.view(job)
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
         """Schedule a call of `action` at a simulated instant."""
@@ -776,16 +700,4 @@ def submit_job(
         guardians: Number of nodes that replicate the job's state; 0 for what `asked` says.
         lineage: The earlier job and the origins of the files of a job with `reuse`.
     """
-    store = partial(world.store, asked.source)
-    number = len(world.recorder.jobs)
-    inputs = published_inputs(world.hosts.values(), asked, world.now)
-    files = inputs.shards
-    spec = stored_job(
-        world.seed, asked, number, store, lambda name: world.host(name).id, files, lineage
-    )
-    spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
-    if asked.outputs_of:
-        names = {log.job: log.name for log in world.recorder.jobs.values()}
-        spec = as_follower(spec, asked, world.host(asked.source), names)
-    strict_ns = parse_duration(asked.strict) if asked.strict else 0
-    return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "", inputs)
+    return world.jobs.submit_action(asked, guardians, lineage)

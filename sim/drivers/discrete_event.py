@@ -18,7 +18,6 @@ from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
-from protocols.outage import PlannedOutage
 from protocols.types import Instant, JobId
 from sim.drivers.file_client import FileClient
 from sim.drivers.history_clients import HistoryClients
@@ -26,12 +25,12 @@ from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
 from sim.drivers.mesh_operator import MeshOperator
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
+from sim.drivers.service_client import ServiceClient
 from sim.drivers.sky_operator import SkyOperator
 from sim.engine.blob_flows import BlobFlows
 from sim.engine.planned_links import is_predictable
 from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
-from sim.faults.announcements import announce_outage
 from sim.history.log import HistoryLog
 from sim.invariants.overtime import await_work
 from sim.invariants.packets import packets_so_far
@@ -51,7 +50,6 @@ from sim.outcomes.samples import SampleLog
 from sim.outcomes.traffic import TrafficSampler, link_totals
 from sim.scenario.actions import (
     Action,
-    Announce,
     ApplicationAction,
     Destroy,
     Heal,
@@ -68,7 +66,6 @@ from sim.scenario.actions import (
     Restart,
     Restore,
     Send,
-    Serve,
     Settled,
     Standing,
     Start,
@@ -85,7 +82,7 @@ from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
-from sim.scenario.workload import busiest_holder, modelled_service_turn
+from sim.scenario.workload import busiest_holder
 from sim.world import World, WorldOptions, post_letter
 
 if TYPE_CHECKING:
@@ -118,8 +115,7 @@ class NodeMesh:
         """The programs that use streams and served models, or None if the scenario has none."""
         self._census = _census_of(world, setting, mode)
         self._log = SampleLog(scenario.start)
-        self._service_nodes: set[str] = set()
-        """Names of the nodes at which `serve` actions have started services."""
+        self._services = ServiceClient(world)
         self._traffic = _traffic_of(world, scenario)
         self._out: set[str] = set()
         self.job_client = JobClient(world)
@@ -137,7 +133,7 @@ class NodeMesh:
             Post: self._post,
             **self.job_client.table,
             **self._operator.table,
-            Serve: self._serve,
+            **self._services.table,
             Publish: self.file_client.perform,
             Standing: self.file_client.perform,
             **({PublishSky: self._publish_sky} if self.sky_operator else {}),
@@ -149,7 +145,6 @@ class NodeMesh:
             Partition: self._partition,
             Heal: self._heal,
             Outage: self._outage,
-            Announce: self._announce,
             Restore: lambda action: self._cut_off(self._out - set(as_names(action.nodes))),
             **self.world.injector.table,
             Recover: self._recover,
@@ -246,7 +241,7 @@ class NodeMesh:
                 "packets_repeated": recorder.repeated,
                 **self._power_counters(),
                 **({"shards_rerun": runs.total() - len(runs)} if runs or recorder.jobs else {}),
-                **({"service_turns": self._service_turns()} if self._service_nodes else {}),
+                **self._services.counters(),
                 **({FLOW_BYTES_COUNTER: world.flows.moved_bytes} if world.flows else {}),
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
             },
@@ -280,12 +275,6 @@ class NodeMesh:
             self.world, action.source, action.destination, body, action.stream, lifetime
         )
 
-    def _serve(self, action: Serve) -> None:
-        turn, program = modelled_service_turn(self.seed, action)
-        rhythm = (parse_duration(action.every), action.turns)
-        self.world.serve(action.source, action.name, turn, program, *rhythm)
-        self._service_nodes.add(action.source)
-
     def _publish_sky(self, action: PublishSky) -> None:
         world = self.world
         assert self.sky_operator is not None
@@ -299,10 +288,6 @@ class NodeMesh:
     def _power_counters(self) -> dict[str, float]:
         running = (host.node for host in self.world.hosts_by_index if host.node)
         return power_counters(self.world.power.totals(running, self.now))
-
-    def _service_turns(self) -> int:
-        nodes = (self.world.hosts[name].node for name in self._service_nodes)
-        return sum(service.row.turn for node in nodes if node for service in node.services.view())
 
     def _each(self, nodes: NodeSelector, do: Callable[[str], None]) -> None:
         for name in as_names(nodes):
@@ -347,12 +332,6 @@ class NodeMesh:
 
     def _outage(self, action: Outage) -> None:
         self._cut_off(self._out | set(as_names(action.nodes)))
-
-    def _announce(self, action: Announce) -> None:
-        begin = self.now + parse_duration(action.warning)
-        outage = PlannedOutage(begin, begin + parse_duration(action.lasting))
-        for name in as_names(action.nodes):
-            self.world.schedule(self.now, announce_outage, (self.world, name, outage))
 
     def _cut_off(self, names: set[str]) -> None:
         self._out = names

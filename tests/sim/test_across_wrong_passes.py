@@ -11,6 +11,7 @@ from msgspec import msgpack
 from meshd.core import BlobWanted, FilePublished, FilesWanted, StandingJobWanted
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
+from sim.drivers.service_client import start_service
 from sim.engine.modelled_shards import filter_command
 from sim.world import World, post_letter
 from tests.sim.wrong_passes import (
@@ -253,7 +254,7 @@ def test_each_turn_of_a_service_has_one_state(lost: int, runs: int) -> None:
         limits=Limits(wall_s=5_000),
         placement=PlacementSpec(nodes=(world.host("s").id,)),
     )
-    world.serve("g", "service", turn, program, SECOND, 2)
+    start_service(world, "g", "service", turn, program, SECOND, 2)
     run_to(world, 4_700)
     (service,) = world.node("g").services.view()
     assert (service.row.turn, service.row.stopped) == (2, True)

@@ -15,6 +15,7 @@ from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.cid import cid_of
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
+from sim.drivers.service_client import start_service
 from sim.engine.modelled_shards import HostWorkers
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
 from sim.scenario.workload import modelled_job, modelled_service_turn
@@ -67,7 +68,7 @@ def test_a_service_keeps_its_state_while_the_disk_is_full():
     world = cabled("ab")
     world.run_for(12 * SECOND)
     turn, program = modelled_service_turn(1, Serve(source="a", name="count", estimate_s=0.5))
-    world.serve("a", "count", turn, program, SECOND, 8)
+    start_service(world, "a", "count", turn, program, SECOND, 8)
     world.run_for(3 * SECOND)
     world.injector.table[FillDisk](FillDisk(nodes=("a", "b")))
     world.run_for(6 * SECOND)

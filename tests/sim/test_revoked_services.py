@@ -5,6 +5,7 @@ from __future__ import annotations
 from meshd.core import RecordsLoaded
 from protocols.certificate import Revocations
 from protocols.types import SECOND
+from sim.drivers.service_client import start_service
 from sim.scenario.actions import Serve
 from sim.scenario.workload import modelled_service_turn
 from tests.sim.operator_statements import ONE, operator_says, serial_of
@@ -14,7 +15,7 @@ from tests.sim.sample_worlds import cabled
 def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> None:
     world = cabled("ab", physics=ONE)
     world.run_for(2 * SECOND)
-    world.serve("a", "count", *modelled_service_turn(1, Serve(source="a")), SECOND)
+    start_service(world, "a", "count", *modelled_service_turn(1, Serve(source="a")), SECOND)
     world.run_for(5 * SECOND)
     origin = world.host("a")
     world.inject(origin, RecordsLoaded((operator_says(world, Revocations((serial_of(origin),))),)))

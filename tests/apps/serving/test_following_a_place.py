@@ -19,6 +19,7 @@ from meshd.orbits.sky.stations import ground_points_deg
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.service_client import start_service
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Action, Infer, Kill, Serve, ServeModel
 from sim.scenario.schema import LinkRules, Scenario
@@ -120,7 +121,7 @@ def service_over(placement: PlacementSpec) -> Callable[[NodeMesh], None]:
     def start(mesh: NodeMesh) -> None:
         turn, program = modelled_service_turn(1, Serve(source="Origin", estimate_s=1.5))
         turn = replace(turn, placement=placement)
-        mesh.world.serve("Origin", "count", turn, program, 4 * SECOND, 0)
+        start_service(mesh.world, "Origin", "count", turn, program, 4 * SECOND, 0)
 
     return start
 

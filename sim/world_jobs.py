@@ -1,0 +1,155 @@
+"""The jobs of a simulated mesh: their submission, and the record of what nodes report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+import msgspec
+from msgspec import UNSET
+
+from meshd.core import (
+    Effect,
+    JobSubmitted,
+    ReportJob,
+)
+from meshd.orbits.sky import parse_duration
+from meshd.scheduler.jobs.identity import identity_of
+from meshd.scheduler.jobs.states import JobView
+from protocols.jobspec import JobSpec
+from protocols.types import (
+    Cid,
+    Duration,
+    JobId,
+    NodeId,
+)
+from sim.engine.host import Host
+from sim.engine.repeated_bytes import Content
+from sim.engine.simulator import Simulator
+from sim.outcomes.recorder import (
+    JobLog,
+    OutcomeRecorder,
+    job_view,
+)
+from sim.scenario.actions import Submit
+from sim.scenario.lineage import Lineage
+from sim.scenario.published_inputs import PatternInputs, published_inputs
+from sim.scenario.workload import as_follower, stored_job
+
+
+class WorldJobs:
+    """The part of a `World` that submits jobs to nodes and records their progress.
+
+    Args:
+        store: Stores a blob on the named node.
+        introduce: Tells a node in a lattice the sites of other nodes.
+    """
+
+    def __init__(
+        self,
+        world: Simulator,
+        recorder: OutcomeRecorder,
+        store: Callable[[str, Content], Cid],
+        introduce: Callable[[Host, Iterable[NodeId]], None],
+    ) -> None:
+        self._world = world
+        self._recorder = recorder
+        self._store = store
+        self._introduce = introduce
+        self._shared_ids: set[JobId] = set()
+        """The identities that jobs of several origins share, as bare ids can."""
+
+    def submit_action(self, asked: Submit, guardians: int, lineage: Lineage | None) -> JobId:
+        """Submit the job that an action describes, with the arguments of `submit_job`."""
+        world = self._world
+        store = partial(self._store, asked.source)
+        number = len(self._recorder.jobs)
+        inputs = published_inputs(world.hosts.values(), asked, world.now)
+        files = inputs.shards
+        spec = stored_job(
+            world.seed, asked, number, store, lambda name: world.host(name).id, files, lineage
+        )
+        spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
+        if asked.outputs_of:
+            names = {log.job: log.name for log in self._recorder.jobs.values()}
+            spec = as_follower(spec, asked, world.host(asked.source), names)
+        strict_ns = parse_duration(asked.strict) if asked.strict else 0
+        return self.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "", inputs)
+
+    def submit(
+        self,
+        name: str,
+        spec: JobSpec,
+        blobs: Iterable[bytes] = (),
+        id: str = "",
+        strict_ns: Duration = 0,
+        user: str = "",
+        inputs: PatternInputs | None = None,
+    ) -> JobId:
+        """Submit a job and return its key in the recorder, with the arguments of `World.submit`."""
+        host = self._world.hosts[name]
+        for data in blobs:
+            self._store(name, data)
+        self._introduce(host, [spec.sink or host.id, *spec.placement.nodes])
+        job = (
+            self._identity(name, JobId(id)) if id else JobId(f"job-{len(self._recorder.jobs) + 1}")
+        )
+        key = self._recorder.job_key(job, host.id)
+        log = JobLog(
+            job, host.id, self._world.now, len(spec.shards), spec.name, is_strict=strict_ns > 0
+        )
+        log.sink = self._world.name_of(spec.sink or host.id)
+        self._recorder.jobs.setdefault(key, log)
+        if key != job:
+            self._shared_ids.add(job)
+        data = msgspec.msgpack.encode(spec)
+        event = JobSubmitted(
+            job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET, user or UNSET
+        )
+        self._world.inject(host, inputs.added_to(event, spec) if inputs else event)
+        return key
+
+    def _identity(self, name: str, job: JobId) -> JobId:
+        host = self._world.host(name)
+        now = host.local_time(self._world.now)
+        if host.node is None:
+            return identity_of(job, host.id, now)
+        return host.node.scheduler.identity_for(job, now)
+
+    def record(self, host: Host, effect: Effect) -> bool:
+        """Record an effect if it is about a job, and return whether it was."""
+        if not isinstance(effect, ReportJob) or host.node is None:
+            return False
+        recorder = self._recorder
+        scheduler = host.node.scheduler
+        log = recorder.jobs.get(effect.job)
+        if effect.job in self._shared_ids:
+            is_answer = effect.what in ("accepted", "refused")
+            view = None if is_answer else scheduler.find(effect.job)
+            origin = view.row.home if view and view.row.home else host.id
+            log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
+        if log is not None and effect.what == "accepted":
+            durability = scheduler.durability(effect.job)
+            # A job that asks for five guardians is durable with three, and then survives one loss.
+            log.durable_among = (
+                min(durability.wanted, max(durability.disks, 3))
+                if durability and durability.is_safe
+                else 0
+            )
+        if log is not None and effect.what == "offered" and effect.shard is not None:
+            job = scheduler.coordinator.store.jobs.get(effect.job)
+            if job and not job.has_ended and (booking := job.watches[effect.shard].booking):
+                log.expected[len(log.steps)] = booking.arrives_at
+        if log is not None and effect.what == "started" and (view := scheduler.find(effect.job)):
+            log.shards = view.size
+        recorder.record_report(log, effect, self._world.now)
+        return True
+
+    def view(self, job: JobId) -> JobView | None:
+        """Return the latest state of a job that any running node has, or None."""
+        log = self._recorder.jobs.get(job)
+        if log is not None and log.removal is not None:
+            return log.removal.view
+        if log is not None and log.job in self._shared_ids:
+            return job_view(self._world.hosts.values(), log.job, log.node)
+        return job_view(self._world.hosts.values(), job)
