@@ -9,12 +9,13 @@ from collections.abc import Callable
 from typing import Protocol
 
 from meshd.core import RunShard
+from meshd.core.rows import RowKind, RowPolicy
 from protocols.errors import MeshError
 from protocols.priority import Priority
 from protocols.types import Cid, Instant, LinkId, NodeId
 
-SET_ASIDE_ROW = "set-aside/"
-"""The prefix added to the key of a quarantined row. No release decodes rows under this prefix."""
+SET_ASIDE_ROW = RowKind("set-aside/", bytes, RowPolicy.DATA)
+"""A quarantined row, which no release decodes. Its original key follows."""
 
 
 class ClockPort(Protocol):

@@ -8,19 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.msgpack import decode
-
-from meshd.core.roster import decode_entry
 from meshd.network.files.published import FILE_ROW
-from meshd.network.files.table import file_rows
-from meshd.network.gossip.saved_statements import restore_records
-from meshd.network.letters.mailbox import EARLY_ROW, LIFETIME_MAX_NS, MAIL_ROW, StoredLetter
-from meshd.network.letters.outbox import LETTER_ROW, PostedLetter
+from meshd.network.gossip.saved_statements import SAVED_ROW
+from meshd.network.letters.mailbox import EARLY_ROW, LIFETIME_MAX_NS, MAIL_ROW
+from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.stored_rows import Rows
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import CLOCK_ROW, DOWNTIME_MAX_NS
-from meshd.scheduler.jobs.states import JOB_ROW, read_job_row
-from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult
+from meshd.scheduler.jobs.states import JOB_ROW
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW
 from protocols.record import LinkState, Presence
 from protocols.types import Instant
 
@@ -34,28 +30,28 @@ def last_date(rows: Rows, now: Instant) -> Instant | None:
     Returns:
         The date, or None if the rows have a steady clock or show no date.
     """
-    if any(key == CLOCK_ROW for key, _ in rows):
+    if any(key == CLOCK_ROW.prefix for key, _ in rows):
         return None
     return max((at for at in _dates(rows, now) if at <= now + CORRECTION_MAX_NS), default=None)
 
 
 def _dates(rows: Rows, now: Instant) -> Iterator[Instant]:
-    for entry in map(decode_entry, restore_records(rows)):
+    for _, entry in SAVED_ROW.read(rows):
         if isinstance(entry.statement.body, Presence | LinkState):
             yield entry.statement.issued_at
     for key, value in rows:
-        if key.startswith(FILE_ROW):
-            yield file_rows.decode(value).published_at
-        elif key.startswith(JOB_ROW):
-            job = read_job_row(value)
+        if key.startswith(FILE_ROW.prefix):
+            yield FILE_ROW.decode(value).published_at
+        elif key.startswith(JOB_ROW.prefix):
+            job = JOB_ROW.decode(value)
             yield max(job.submitted_at, job.ended_at)
-        elif key.startswith(COLLECTED_ROW):
-            yield decode(value, type=CollectedResult).stored_at
-        elif key.startswith((MAIL_ROW, EARLY_ROW)):
-            yield decode(value, type=StoredLetter).arrived_at
-        elif key.startswith(LETTER_ROW):
+        elif key.startswith(COLLECTED_ROW.prefix):
+            yield COLLECTED_ROW.decode(value).stored_at
+        elif key.startswith((MAIL_ROW.prefix, EARLY_ROW.prefix)):
+            yield MAIL_ROW.decode(value).arrived_at
+        elif key.startswith(LETTER_ROW.prefix):
             # A letter shows only the earliest time at which it can have been posted. That is too
             # rough to doubt a date which ordinary downtime explains.
-            expires_at = decode(value, type=PostedLetter).letter.expires_at
+            expires_at = LETTER_ROW.decode(value).letter.expires_at
             if now > expires_at + DOWNTIME_MAX_NS:
                 yield max(0, expires_at - LIFETIME_MAX_NS)

@@ -8,12 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec import msgpack
-
-from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.roster import StatementEntry
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW, listed_rows
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
-from protocols.record import Record
 
 
 def merge_revocations(rows: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
@@ -25,11 +22,11 @@ def merge_revocations(rows: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
     merged: dict[str, bytes] = {}
     latest: dict[str, StatementEntry] = {}
     for key, value in rows:
-        if key.startswith(REVOKED_ROW):
+        if key.startswith(REVOKED_ROW.prefix):
             merged[key] = value
-        if not key.startswith(SAVED_ROW):
+        if not key.startswith(SAVED_ROW.prefix):
             continue
-        entry = decode_entry(msgpack.decode(value, type=Record))
+        entry = SAVED_ROW.decode(value)
         body = entry.statement.body
         if not isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
             continue

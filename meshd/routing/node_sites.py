@@ -16,13 +16,14 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from meshd.core import Effect, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_count
 from protocols.bounds import GLUE_MAX
 from protocols.forward import Glue
 from protocols.tag import tag_of
 from protocols.types import NodeId
 
-SITE_ROW = "site/"
-"""Key prefix of the stored rows that hold the site of a node, one for each node's tag."""
+SITE_ROW = RowKind("site/", decode_count, RowPolicy.SOFT_STATE, int)
+"""The stored rows that hold the site of a node, one for each node's tag."""
 
 NODE_SITES_MAX = 16_384
 """Maximum number of nodes whose sites are remembered. The least recently used are forgotten."""
@@ -57,8 +58,11 @@ class NodeSites:
 
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
         for key, value in rows:
-            if key.startswith(SITE_ROW) and int(value) < self._site_count:
-                self._put(int(key.removeprefix(SITE_ROW)), _Entry(int(value), is_stored=True))
+            if key.startswith(SITE_ROW.prefix) and SITE_ROW.decode(value) < self._site_count:
+                self._put(
+                    int(key.removeprefix(SITE_ROW.prefix)),
+                    _Entry(SITE_ROW.decode(value), is_stored=True),
+                )
 
     def learn(self, tag: int, site: int, *, is_first_hand: bool) -> None:
         """Record a node's site. Only the node's own word replaces a site that is known already."""
@@ -72,13 +76,13 @@ class NodeSites:
 
     def store(self, tags: Iterable[int]) -> list[Effect]:
         """Return the writes that make some entries durable, and mark those as recently used."""
-        writes: list[Effect] = [Persist(f"{SITE_ROW}{tag}", None) for tag in self._evicted]
+        writes: list[Effect] = [Persist(f"{SITE_ROW.prefix}{tag}", None) for tag in self._evicted]
         self._evicted = []
         for tag in tags:
             if (entry := self._entries.get(tag)) is not None:
                 self._put(tag, _Entry(entry.site, is_stored=True))
                 if not entry.is_stored:
-                    writes.append(Persist(f"{SITE_ROW}{tag}", str(entry.site).encode()))
+                    writes.append(Persist(f"{SITE_ROW.prefix}{tag}", str(entry.site).encode()))
         return writes
 
     def glue_for(self, payload: bytes, ends: tuple[NodeId, NodeId]) -> tuple[Glue, ...]:

@@ -42,6 +42,7 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.roster import Member
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
@@ -66,8 +67,8 @@ from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.types import SECOND, Duration, Instant, NodeId
 
-VACATED_ROW = "vacated/"
-"""Key prefix of the empty row of a site whose node was revoked or forgotten. Its name follows."""
+VACATED_ROW = RowKind("vacated/", bytes.decode, RowPolicy.SOFT_STATE)
+"""The empty row of a site whose node was revoked or forgotten. Its name follows."""
 
 _ONLY_FOR_SUBCLASSES = (StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
@@ -264,8 +265,8 @@ class Router(ABC):
     def _on_other_event(self, event: Event) -> None:
         """Handle an event that changes no route."""
         if isinstance(event, Started):
-            keys = (key for key, _ in event.rows if key.startswith(VACATED_ROW))
-            self._vacated_sites.update(key.removeprefix(VACATED_ROW) for key in keys)
+            keys = (key for key, _ in event.rows if key.startswith(VACATED_ROW.prefix))
+            self._vacated_sites.update(key.removeprefix(VACATED_ROW.prefix) for key in keys)
         else:
             assert isinstance(event, _ONLY_FOR_SUBCLASSES)
 
@@ -277,7 +278,7 @@ class Router(ABC):
         if self.plan is None or site is None:
             return []
         self._vacated_sites.add(self.plan.names[site])
-        return [Persist(VACATED_ROW + self.plan.names[site], b"")]
+        return [Persist(VACATED_ROW.prefix + self.plan.names[site], b"")]
 
     def _review_departures(self, now: Instant) -> list[Effect]:
         """Find the nodes at retired sites and their last contacts, and signal any change."""

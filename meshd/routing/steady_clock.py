@@ -17,12 +17,10 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.types import HOUR, SECOND, Duration, Instant
-
-CLOCK_ROW = "steady-clock"
-"""Key of the stored row that holds the `ClockRow`."""
 
 DOWNTIME_MAX_NS = 48 * HOUR
 """Longest gap over a restart that counts as time that has passed. A longer one is a jump."""
@@ -73,7 +71,8 @@ class ClockRow(msgspec.Struct, frozen=True, array_like=True):
     """The mission time at which the present offset began."""
 
 
-clock_rows = msgspec.msgpack.Decoder(ClockRow)
+CLOCK_ROW = RowKind("steady-clock", packed(ClockRow), RowPolicy.SOFT_STATE)
+"""The stored row that holds the `ClockRow`."""
 
 
 class SteadyClock:
@@ -179,9 +178,9 @@ class SteadyClock:
                 continues from it if mission time is too much later for ordinary downtime.
         """
         self.save_at = now
-        value = next((value for key, value in rows if key == CLOCK_ROW), None)
+        value = next((value for key, value in rows if key == CLOCK_ROW.prefix), None)
         if value is not None:
-            row = clock_rows.decode(value)
+            row = CLOCK_ROW.decode(value)
         elif ran_at is not None and now - ran_at > DOWNTIME_MAX_NS:
             # Other nodes may know the expiries of its letters, so `redated` must leave them.
             row = ClockRow(ran_at, witnessed=(0,))
@@ -226,7 +225,7 @@ class SteadyClock:
         self._row = replace(self._row, at=steady)
         self.stale_at = self.mission_time(steady) + SAVE_NS
         self.save_at = now + IDLE_SAVE_NS
-        return Persist(CLOCK_ROW, msgspec.msgpack.encode(self._row))
+        return Persist(CLOCK_ROW.prefix, msgspec.msgpack.encode(self._row))
 
     def _jump(self, by_ns: Duration, now: Instant) -> None:
         self.ahead_ns += by_ns

@@ -358,7 +358,7 @@ class _LetterClients:
 
     def _confirmed(self, host: Host, incarnation: int, number: int, invoked: Entry) -> None:
         is_alive = host.node is not None and host.incarnation == incarnation
-        if is_alive and f"{MAIL_ROW}{number:012x}" not in host.rows:
+        if is_alive and f"{MAIL_ROW.prefix}{number:012x}" not in host.rows:
             self._log.complete(invoked, "ok")
         else:
             self._log.complete(invoked, "unknown", code="no-answer")

@@ -38,10 +38,12 @@ class DiskLoss:
         rows = {key: value for key, value in before.items() if after.get(key) != value}
         jobs = jobs_in(rows)
         returned = after.keys() - before.keys()  # as when a backup replaces a wiped disk
-        stale = (key for key in (*rows, *returned) if key.startswith(SERVICE_ROW) and key in after)
-        services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
+        stale = (
+            key for key in (*rows, *returned) if key.startswith(SERVICE_ROW.prefix) and key in after
+        )
+        services = frozenset(key.removeprefix(SERVICE_ROW.prefix) for key in stale)
         stale_jobs = (jobs & jobs_in(after)) | jobs_in(returned)
-        led = (job for job in stale_jobs if JOB_ROW + job in after)
+        led = (job for job in stale_jobs if JOB_ROW.prefix + job in after)
         unguarded = frozenset(job for job in led if set(raft_state_in(after, job).voters) <= {node})
         return cls(node, rows, jobs, stale_jobs, services, unguarded)
 
@@ -58,11 +60,11 @@ class DiskLoss:
 
 def jobs_in(keys: Iterable[str]) -> frozenset[JobId]:
     """Return the jobs whose coordinator or guardian stores rows with these keys."""
-    prefixes = (GUARD_ROW, JOB_ROW, SHARD_ROW)
+    prefixes = (GUARD_ROW.prefix, JOB_ROW.prefix, SHARD_ROW.prefix)
     return frozenset(JobId(key.split("/")[1]) for key in keys if key.startswith(prefixes))
 
 
 def raft_state_in(rows: Mapping[str, bytes], job: JobId) -> HardState:
     """Return the Raft state of a job in a node's rows, which is empty if they have none."""
-    row = rows.get(f"{GUARD_ROW}{job}/{HEAD_KEY}")
+    row = rows.get(f"{GUARD_ROW.prefix}{job}/{HEAD_KEY}")
     return HardState() if row is None else hard_states.decode(row)

@@ -188,6 +188,8 @@ def _named_jobs(effects: Sequence[Effect]) -> list[JobId]:
     for effect in effects:
         if type(effect) is ReportJob:
             named.append(effect.job)
-        elif type(effect) is Persist and effect.key.startswith((JOB_ROW, SHARD_ROW, GUARD_ROW)):
+        elif type(effect) is Persist and effect.key.startswith(
+            (JOB_ROW.prefix, SHARD_ROW.prefix, GUARD_ROW.prefix)
+        ):
             named.append(JobId(effect.key.split("/", 2)[1]))
     return named

@@ -9,8 +9,7 @@ from dataclasses import dataclass, field
 from meshd.core import Persist, ReplicaLoadChanged, RunShard, ShardFinished, Started, StopShard
 from meshd.node.subscribers import Part
 from meshd.orbits.sunlight import Sunlight
-from meshd.scheduler.jobs.scheduler import CRAFT_ROW
-from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.solar_supply import CRAFT_ROW, SolarSupply
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.engine.host import Host
@@ -88,7 +87,7 @@ class EnergyConservation(Invariant):
         battery.excused |= "custody" in host.waived  # the database was rolled back
         battery.excused |= host.clock is not None  # a clock step is time that never elapsed
         if isinstance(step.event, Started):
-            battery.excused |= dict(step.event.rows).get(CRAFT_ROW) != battery.row
+            battery.excused |= dict(step.event.rows).get(CRAFT_ROW.prefix) != battery.row
         slack = 1e-6 * craft.battery_j
         least_j = craft.floor_j - slack - battery.overdue_j
         above = not battery.runs or battery.charge_j >= least_j
@@ -107,7 +106,7 @@ class EnergyConservation(Invariant):
                 self.reached["a shard ran in the dark"] += not supply.light().share(step.local_time)
             elif isinstance(effect, StopShard):
                 battery.runs.pop(effect.run, None)
-            elif isinstance(effect, Persist) and effect.key == CRAFT_ROW:
+            elif isinstance(effect, Persist) and effect.key == CRAFT_ROW.prefix:
                 battery.row = effect.value
         self.reached["a shard waited for the sun"] += supply.waits
 

@@ -7,7 +7,6 @@ from collections import Counter, defaultdict
 from meshd.core import Persist, ReleaseBlob, Started
 from meshd.network.files.listings import LISTING_ROW
 from meshd.network.files.published import FILE_ROW
-from meshd.network.files.table import file_rows
 from protocols.types import Cid, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -38,25 +37,29 @@ class FileKeeping(Invariant):
             self._hash.pop(host.id, None)
             self._lists.add((host.id, 0))
             for key, value in step.event.rows:
-                if key.startswith(FILE_ROW):
+                if key.startswith(FILE_ROW.prefix):
                     self._on_row(host.id, key, value)
         for effect in step.effects:
             if type(effect) is ReleaseBlob:
                 is_published = self._uses[host.id][effect.cid] > 0
                 require(not is_published, "a published file is never released", host.name)
-            elif type(effect) is Persist and effect.key.startswith(FILE_ROW):
+            elif type(effect) is Persist and effect.key.startswith(FILE_ROW.prefix):
                 self._on_row(host.id, effect.key, effect.value)
-            elif type(effect) is Persist and effect.key.startswith(LISTING_ROW) and effect.value:
-                self._check_list(host, NodeId(effect.key.removeprefix(LISTING_ROW)))
+            elif (
+                type(effect) is Persist
+                and effect.key.startswith(LISTING_ROW.prefix)
+                and effect.value
+            ):
+                self._check_list(host, NodeId(effect.key.removeprefix(LISTING_ROW.prefix)))
 
     def _on_row(self, node: NodeId, key: str, value: bytes | None) -> None:
         files = self._files[node]
-        name = key.removeprefix(FILE_ROW)
+        name = key.removeprefix(FILE_ROW.prefix)
         if name in files:
             self._uses[node][files[name]] -= 1
             self._hash[node] -= hash((name, files.pop(name)))
         if value is not None:
-            files[name] = file_rows.decode(value).cid
+            files[name] = FILE_ROW.decode(value).cid
             self._uses[node][files[name]] += 1
             self._hash[node] += hash((name, files[name]))
         self._lists.add((node, self._hash[node]))

@@ -32,7 +32,6 @@ from meshd.scheduler.jobs.states import (
     Phase,
     ShardRow,
     job_rows,
-    result_rows,
     shard_rows,
 )
 from protocols.job import Input
@@ -92,7 +91,7 @@ class JobDurability(Invariant):
     def _report(self, host: Host, report: ReportJob) -> None:
         job = report.job
         shard = report.shard
-        row = host.rows.get(JOB_ROW + job)
+        row = host.rows.get(JOB_ROW.prefix + job)
         known = host.node is not None and job in host.node.scheduler.coordinator.store.jobs
         if not known and report.what != "stored":
             return
@@ -114,10 +113,10 @@ class JobDurability(Invariant):
             case "stored":
                 if host.node is None or (job, shard) not in host.node.scheduler.sink.rows:
                     return  # the result was deleted since, possibly in the same commit
-                kept_result = host.rows.get(f"{RESULT_ROW}{job}/{shard}")
+                kept_result = host.rows.get(f"{RESULT_ROW.prefix}{job}/{shard}")
                 require(kept_result is not None, "a stored result is on disk", job, shard)
                 assert kept_result is not None
-                output = result_rows.decode(kept_result).output
+                output = RESULT_ROW.decode(kept_result).output
                 whole = host.blobs.size(output) is not None
                 require(whole, "a stored result has its blob", job, shard)
 

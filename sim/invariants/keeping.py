@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from msgspec import msgpack
-
 from meshd.core import (
     FileRemoved,
     JobSubmitted,
@@ -28,19 +26,16 @@ from meshd.core.clock import ClockStepped
 from meshd.core.storage import Retention
 from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW, PUBLISHED_MAX
-from meshd.network.files.table import file_rows
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
-from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.standing import member
 from meshd.scheduler.standing.duty import ORDER_ROW
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
     STANDING_JOB_ROW,
-    CollectedResult,
-    StandingRow,
 )
 from meshd.scheduler.standing.removals import PROCESSED_ROW
 from protocols.files import PublishedFile
@@ -50,10 +45,18 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
-KEPT_ROWS = (FILE_ROW, LETTER_ROW, MAIL_ROW, RESULT_ROW, ORDER_ROW, STANDING_JOB_ROW, COLLECTED_ROW)
+KEPT_ROWS = (
+    FILE_ROW.prefix,
+    LETTER_ROW.prefix,
+    MAIL_ROW.prefix,
+    RESULT_ROW.prefix,
+    ORDER_ROW.prefix,
+    STANDING_JOB_ROW.prefix,
+    COLLECTED_ROW.prefix,
+)
 """The key prefixes of the rows that hold users' data."""
 
-RESULT_ROWS = (RESULT_ROW, COLLECTED_ROW)
+RESULT_ROWS = (RESULT_ROW.prefix, COLLECTED_ROW.prefix)
 """The key prefixes of the results of ordinary jobs and of standing jobs."""
 
 ONLY_WHEN_DUE = "nothing is deleted without a request, or before it is due"
@@ -128,16 +131,20 @@ class Holdings:
 
     def note_processed(self, host: Host, step: Step) -> None:
         for row in step.effects:
-            if type(row) is Persist and row.value is not None and row.key.startswith(PROCESSED_ROW):
-                file = self.files.get(FILE_ROW + row.key.removeprefix(PROCESSED_ROW))
+            if (
+                type(row) is Persist
+                and row.value is not None
+                and row.key.startswith(PROCESSED_ROW.prefix)
+            ):
+                file = self.files.get(FILE_ROW.prefix + row.key.removeprefix(PROCESSED_ROW.prefix))
                 if file is not None and _is_to_be_removed(host, file):
                     self.processed.add(file)
 
     def set_result(self, host: Host, key: str, value: bytes) -> None:
-        if key.startswith(RESULT_ROW):
-            cids = result_rows.decode(value).cids
+        if key.startswith(RESULT_ROW.prefix):
+            cids = RESULT_ROW.decode(value).cids
         else:
-            cids = msgpack.decode(value, type=CollectedResult).outcome.cids
+            cids = COLLECTED_ROW.decode(value).outcome.cids
         self.results[key] = {cid: host.blobs.size(cid) or 0 for cid in cids}
 
     def results_bytes(self, host: Host, key: str) -> int:
@@ -145,8 +152,8 @@ class Holdings:
 
         Those are the results of all ordinary jobs, or of one standing job from this result on.
         """
-        if key.startswith(RESULT_ROW):
-            keys = [each for each in self.results if each.startswith(RESULT_ROW)]
+        if key.startswith(RESULT_ROW.prefix):
+            keys = [each for each in self.results if each.startswith(RESULT_ROW.prefix)]
         else:
             job, _, first = key.rpartition("/")
             own = (each for each in self.results if each.rpartition("/")[0] == job)
@@ -159,7 +166,7 @@ class Holdings:
         self.processed -= {before}
         self.files_bytes -= footprint(before.size) if before else 0
         if value is not None:
-            file = self.files[key] = file_rows.decode(value)
+            file = self.files[key] = FILE_ROW.decode(value)
             self.files_bytes += footprint(file.size)
             if before is not None and before.cid != file.cid:
                 self.born.pop(key, None)
@@ -191,7 +198,7 @@ class DataKeeping(Invariant):
             case JobSubmitted(job=job, strict_ns=strict_ns) if not strict_ns:
                 self._user_jobs.add(job)
             case LetterPosted(letter=letter, lifetime_ns=lifetime_ns):
-                held.lifetimes[LETTER_ROW + letter] = lifetime_ns
+                held.lifetimes[LETTER_ROW.prefix + letter] = lifetime_ns
         held.note_processed(host, step)
         kept = [r for r in step.effects if type(r) is Persist and r.key.startswith(KEPT_ROWS)]
         results = {row.key: row.value for row in kept if row.key.startswith(RESULT_ROWS)}
@@ -203,9 +210,9 @@ class DataKeeping(Invariant):
                 self._check_deletion(host, row.key, step, now)
                 held.born.pop(row.key, None)
                 held.lifetimes.pop(row.key, None)
-            if row.key.startswith(FILE_ROW):
+            if row.key.startswith(FILE_ROW.prefix):
                 held.set_file(row.key, row.value)
-            elif row.key.startswith(STANDING_JOB_ROW):
+            elif row.key.startswith(STANDING_JOB_ROW.prefix):
                 self._check_release(host, row, step, now)
             if row.value is not None and (row.key not in host.rows or row.key in held.files):
                 held.born.setdefault(row.key, now)
@@ -220,21 +227,21 @@ class DataKeeping(Invariant):
     def _check_deletion(self, host: Host, key: str, step: Step, now: Instant) -> None:
         held = self._holdings[host.index]
         event = step.event
-        if key.startswith(FILE_ROW):
+        if key.startswith(FILE_ROW.prefix):
             is_due = self._may_drop_file(host, key, step, now)
-        elif key.startswith(LETTER_ROW):
+        elif key.startswith(LETTER_ROW.prefix):
             is_due = _may_drop_letter(held, key, step, now)
-        elif key.startswith(MAIL_ROW):
+        elif key.startswith(MAIL_ROW.prefix):
             is_due = type(event) is LetterTaken
-        elif key.startswith(RESULT_ROW):
+        elif key.startswith(RESULT_ROW.prefix):
             is_due = self._may_drop_result(host, key, step, now)
-        elif key.startswith(ORDER_ROW):
+        elif key.startswith(ORDER_ROW.prefix):
             reasons = (each.fields.get("reason") for each in step.effects if type(each) is Note)
             is_due = "orphaned" not in reasons or held.has_aged(key, member.ORPHANED_NS, now)
-        elif key.startswith(STANDING_JOB_ROW):
+        elif key.startswith(STANDING_JOB_ROW.prefix):
             is_due = type(event) is StandingJobRemoved
         else:
-            name, _, number = key.removeprefix(COLLECTED_ROW).rpartition("/")
+            name, _, number = key.removeprefix(COLLECTED_ROW.prefix).rpartition("/")
             job = host.running.standing.jobs.get(name)
             is_due = int(number) <= job.row.released if job else event == StandingJobRemoved(name)
         require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
@@ -260,7 +267,7 @@ class DataKeeping(Invariant):
 
     def _may_drop_result(self, host: Host, key: str, step: Step, now: Instant) -> bool:
         """Judge the result of a client's job. With a message, its coordinator may have asked."""
-        job = JobId(key.removeprefix(RESULT_ROW).rpartition("/")[0])
+        job = JobId(key.removeprefix(RESULT_ROW.prefix).rpartition("/")[0])
         if job not in self._user_jobs or not isinstance(step.event, TIME_EVENTS):
             return True
         return self._is_beyond(host, host.config.result_retention, key, now)
@@ -268,15 +275,15 @@ class DataKeeping(Invariant):
     def _check_release(self, host: Host, row: Persist, step: Step, now: Instant) -> None:
         """Check the results whose blobs a change of a standing job's row releases."""
         released = self._holdings[host.index].released
-        name = row.key.removeprefix(STANDING_JOB_ROW)
+        name = row.key.removeprefix(STANDING_JOB_ROW.prefix)
         before = released.pop(name, 0)
         if row.value is None:
             return
-        released[name] = msgpack.decode(row.value, type=StandingRow).released
+        released[name] = STANDING_JOB_ROW.decode(row.value).released
         event = step.event
         asked = event.through if type(event) is StandingResultsReleased else 0
         for number in range(max(before, asked) + 1, released[name] + 1):
-            key = f"{COLLECTED_ROW}{name}/{number}"
+            key = f"{COLLECTED_ROW.prefix}{name}/{number}"
             is_due = self._is_beyond(host, host.config.result_retention, key, now)
             require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
 
@@ -303,7 +310,7 @@ def _is_to_be_removed(host: Host, file: PublishedFile) -> bool:
 
 
 def _may_drop_letter(held: Holdings, key: str, step: Step, now: Instant) -> bool:
-    letter = key.removeprefix(LETTER_ROW)
+    letter = key.removeprefix(LETTER_ROW.prefix)
     codes = [e.code for e in step.effects if type(e) is LetterSettled and e.letter == letter]
     if codes and codes != ["expired"]:
         return True
@@ -319,10 +326,10 @@ def _restore(host: Host, held: Holdings, rows: dict[str, bytes]) -> None:
     for key, value in rows.items():
         if key.startswith(RESULT_ROWS):
             held.set_result(host, key, value)
-        elif key.startswith(FILE_ROW):
+        elif key.startswith(FILE_ROW.prefix):
             held.set_file(key, value)
-        elif key.startswith(STANDING_JOB_ROW):
-            name = key.removeprefix(STANDING_JOB_ROW)
-            held.released[name] = msgpack.decode(value, type=StandingRow).released
+        elif key.startswith(STANDING_JOB_ROW.prefix):
+            name = key.removeprefix(STANDING_JOB_ROW.prefix)
+            held.released[name] = STANDING_JOB_ROW.decode(value).released
     held.born = {key: at for key, at in held.born.items() if key in rows}
     held.lifetimes = {key: span for key, span in held.lifetimes.items() if key in rows}

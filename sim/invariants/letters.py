@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TypeAlias
 
-import msgspec
-
 from meshd.core import Effect, LetterArrived, LetterKept, LetterPosted, LetterSettled
 from meshd.network.letters.mailbox import MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
 from meshd.network.letters.outbox import LETTER_ROW
@@ -59,7 +57,7 @@ class LetterDelivery(Invariant):
     def on_effect(self, host: Host, effect: Effect) -> None:
         match effect:
             case LetterKept(letter=letter):
-                kept = LETTER_ROW + letter in host.rows
+                kept = LETTER_ROW.prefix + letter in host.rows
                 require(kept, "a letter reported as stored is on disk", host.name, letter)
             case LetterArrived(number=number):
                 self._arrived(host, number)
@@ -68,7 +66,7 @@ class LetterDelivery(Invariant):
                 require(is_true, "a delivered letter has become readable", host.name, letter)
 
     def _arrived(self, host: Host, number: int) -> None:
-        row = f"{MAIL_ROW}{number:012x}" in host.rows
+        row = f"{MAIL_ROW.prefix}{number:012x}" in host.rows
         require(row, "a letter reported as arrived is on disk", host.name, number)
         found = host.running.letters.mailbox.find(number)
         if found is None:
@@ -91,7 +89,7 @@ class LetterDelivery(Invariant):
         self._last[stream] = rank
         if rank > last:
             return
-        position = f"{STREAM_ROW}{found.source}/{found.letter.stream}"
+        position = f"{STREAM_ROW.prefix}{found.source}/{found.letter.stream}"
         at_receiver = any(last < at and position in loss.rows for at, loss in self._losses[host.id])
         at_sender = any(rank < at <= last for at, _ in self._losses[found.source])
         is_fine = waive(self.reached, Waiver.LOST_LETTERS, at_receiver or at_sender)
@@ -100,7 +98,7 @@ class LetterDelivery(Invariant):
 
 def had_mail(loss: DiskLoss, source: NodeId, letter: PacketId) -> bool:
     """Return whether the lost rows of a receiver include a readable letter or its tombstone."""
-    rows = (row for key, row in loss.rows.items() if key.startswith(MAIL_ROW))
-    return f"{TAKEN_ROW}{source}/{letter}" in loss.rows or any(
-        msgspec.msgpack.decode(row, type=StoredLetter).letter.id == letter for row in rows
+    rows = (row for key, row in loss.rows.items() if key.startswith(MAIL_ROW.prefix))
+    return f"{TAKEN_ROW.prefix}{source}/{letter}" in loss.rows or any(
+        MAIL_ROW.decode(row).letter.id == letter for row in rows
     )

@@ -452,9 +452,9 @@ def _is_lost(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> boo
         return False
     lost = [loss.rows for loss in losses if loss.node == sender]
     # Only a rollback that nobody has declared sets the count back and keeps the epoch.
-    reuses_numbers = any(COUNT_ROW in rows and EPOCH_ROW not in rows for rows in lost)
+    reuses_numbers = any(COUNT_ROW.prefix in rows and EPOCH_ROW.prefix not in rows for rows in lost)
     return (
-        any(LETTER_ROW + name in rows for rows in lost)
+        any(LETTER_ROW.prefix + name in rows for rows in lost)
         or (letter.state == STREAM_PASSED and reuses_numbers)
         or letter.destination in simulator.destroyed
     )

@@ -8,11 +8,10 @@ from collections.abc import Mapping
 from meshd.core import FileRemoved, Note, Persist, ReportJob, ShardFinished
 from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW
-from meshd.network.files.table import file_rows
 from meshd.scheduler.jobs.attempts import first_id, next_attempt_id
 from meshd.scheduler.jobs.outputs.second_copies import COPY_MISSING
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from meshd.scheduler.jobs.unsettled import PUBLICATION_ROW, UnsettledOutputs, publication_rows
+from meshd.scheduler.jobs.unsettled import PUBLICATION_ROW, UnsettledOutputs
 from protocols import abilities
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.types import MINUTE, Cid, Instant, JobId, NodeId
@@ -63,15 +62,15 @@ class PublishedOutputs(Invariant):
             if type(effect) is Note and effect.code == "file-lost":
                 content = (str(effect.fields["name"]), Cid(str(effect.fields["cid"])))
                 self._removed[content].add(host.id)
-            elif type(effect) is Persist and effect.key.startswith(FILE_ROW):
+            elif type(effect) is Persist and effect.key.startswith(FILE_ROW.prefix):
                 self._on_row(host, effect, step)
             elif type(effect) is ReportJob and effect.what == "stored" and self._vanished:
                 self._vanished_early[effect.job] = frozenset(self._vanished)
 
     def _on_row(self, host: Host, row: Persist, step: Step) -> None:
-        name = row.key.removeprefix(FILE_ROW)
+        name = row.key.removeprefix(FILE_ROW.prefix)
         if row.value is not None:
-            if (file := file_rows.decode(row.value)).copy:
+            if (file := FILE_ROW.decode(row.value)).copy:
                 self._cids[host.id, name] = file.cid
                 self._vanished.discard((name, file.cid))
         elif (cid := self._cids.get((host.id, name))) and _is_removal(host, name, step):
@@ -84,10 +83,10 @@ class PublishedOutputs(Invariant):
     def _record_loss(self, node: NodeId, rows: Mapping[str, bytes]) -> None:
         files: list[PublishedFile | OutputFile] = []
         for key, value in rows.items():
-            if key.startswith(FILE_ROW):
-                files.append(file_rows.decode(value))
-            elif key.startswith(PUBLICATION_ROW):
-                files += [f for run in publication_rows.decode(value).staged for f in run.files]
+            if key.startswith(FILE_ROW.prefix):
+                files.append(FILE_ROW.decode(value))
+            elif key.startswith(PUBLICATION_ROW.prefix):
+                files += [f for run in PUBLICATION_ROW.decode(value).staged for f in run.files]
         for file in files:
             self._lost[file.name, file.cid].add(node)
             self._vanished.add((file.name, file.cid))

@@ -64,7 +64,7 @@ class RecordMonotonicity(Invariant):
         assert isinstance(effect, SendFrame)
         message = protocols.LINK.decode(effect.frame)
         assert isinstance(message, wire.Records)
-        promised = int(host.rows.get(SEQUENCE_ROW, b"0"))
+        promised = int(host.rows.get(SEQUENCE_ROW.prefix, b"0"))
         for record in message.records:
             said = decode_entry(record).statement
             if said.author != host.id:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import NO_STATE
 from protocols.types import MINUTE
@@ -45,11 +45,11 @@ class RemovedJobs(Invariant):
 
 def _has_rows(host: Host, log: JobLog, removal: JobRemoval) -> bool:
     """Return whether a disk has the record or a result of a job, and not just of a namesake."""
-    prefix = f"{RESULT_ROW}{log.job}/"
-    results = (result_rows.decode(row) for key, row in host.rows.items() if key.startswith(prefix))
+    prefix = f"{RESULT_ROW.prefix}{log.job}/"
+    results = (RESULT_ROW.decode(row) for key, row in host.rows.items() if key.startswith(prefix))
     state = raft_state_in(host.rows, log.job)
     is_same = state.ends_at in (0, removal.view.row.deadline)
     # A node that was invited as a guardian, but never got the job, has only a Raft term.
-    invitation = f"{GUARD_ROW}{log.job}/{HEAD_KEY}" if state.held == NO_STATE else None
+    invitation = f"{GUARD_ROW.prefix}{log.job}/{HEAD_KEY}" if state.held == NO_STATE else None
     has_record = log.job in jobs_in(key for key in host.rows if key != invitation) and is_same
     return has_record or any(result.scheduler == log.node for result in results)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from msgspec import msgpack
-
 from meshd.core import Note, Started
 from meshd.core.trust.trust import CERTIFICATE_ROW
-from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
+from protocols.certificate import DOMAIN, Certificate, decode_certificate
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -51,5 +49,5 @@ def _grant(certificate: Certificate) -> tuple[object, ...]:
 
 def _stored_end(host: Host) -> int:
     """Return the end of the certificate on a host's disk, or 0 if there is none."""
-    row = host.rows.get(CERTIFICATE_ROW)
-    return decode_certificate(msgpack.decode(row, type=SignedCertificate)).not_after if row else 0
+    row = host.rows.get(CERTIFICATE_ROW.prefix)
+    return decode_certificate(CERTIFICATE_ROW.decode(row)).not_after if row else 0

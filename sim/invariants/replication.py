@@ -61,5 +61,5 @@ class ReplicationSafety(Invariant):
             require(kept, "a committed row never changes", host.name, name, key, held)
         for key, value in register.rows.items():
             # A sole member commits in memory, and acts on that only once the row is on its disk.
-            if key not in known and host.rows.get(f"{GUARD_ROW}{name}/{key}") == value:
+            if key not in known and host.rows.get(f"{GUARD_ROW.prefix}{name}/{key}") == value:
                 known[key] = (held, value)

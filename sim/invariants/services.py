@@ -7,7 +7,7 @@ from __future__ import annotations
 from meshd.core import Effect, Note
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.identity import service_of
-from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
+from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow
 from protocols.types import Instant
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -62,7 +62,7 @@ class ServiceContinuity(Invariant):
             return
         name = str(effect.fields["service"])
         turn = int(effect.fields["turn"])
-        row = service_rows.decode(host.rows[SERVICE_ROW + name])
+        row = SERVICE_ROW.decode(host.rows[SERVICE_ROW.prefix + name])
         key = (host.index, name, row.begun_at)
         require(row.turn >= turn, "a service's reported answer is on disk", name, turn, row)
         fresh = turn >= self._answered.get(key, 0)

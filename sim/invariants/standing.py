@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from msgspec import msgpack
-
 from meshd.core import Effect, Note, Persist, Started
 from meshd.network.files.names import matches
-from meshd.scheduler.standing.duty import TASK_ROW, Duty, TaskRow
-from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult
+from meshd.scheduler.standing.duty import TASK_ROW, Duty
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW
 from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -50,19 +48,19 @@ class StandingResults(Invariant):
             for effect in step.effects
         )
         for row in rows:
-            if row.key.startswith(COLLECTED_ROW) and row.value is not None:
-                result = msgpack.decode(row.value, type=CollectedResult)
+            if row.key.startswith(COLLECTED_ROW.prefix) and row.value is not None:
+                result = COLLECTED_ROW.decode(row.value)
                 self._written[result.outcome.task] = (host, row.key)
-            elif row.key.startswith(TASK_ROW) and row.value is None and not is_discarded:
-                self._check_collected(host, JobId(row.key.removeprefix(TASK_ROW)))
+            elif row.key.startswith(TASK_ROW.prefix) and row.value is None and not is_discarded:
+                self._check_collected(host, JobId(row.key.removeprefix(TASK_ROW.prefix)))
 
     def _check_restored(self, host: Host, started: Started, duties: tuple[Duty, ...]) -> None:
         """Check that a member has taken up all tasks on its disk after a restart."""
         known = {task.task for duty in duties for task in duty.tasks}
         keys = {duty.key for duty in duties}
         for key, value in started.rows:
-            if key.startswith(TASK_ROW):
-                row = msgpack.decode(value, type=TaskRow)
+            if key.startswith(TASK_ROW.prefix):
+                row = TASK_ROW.decode(value)
                 self.reached["a standing job's task survived a restart"] += 1
                 is_kept = row.outcome.task in known or (row.origin, row.job) not in keys
                 require(is_kept, "a standing job's files survive a restart", host.name, row)
@@ -103,9 +101,9 @@ class StandingResults(Invariant):
         if not isinstance(effect, Note) or effect.code != "standing-result":
             return
         name = str(effect.fields["job"])
-        row = host.rows.get(f"{COLLECTED_ROW}{name}/{effect.fields['number']}")
+        row = host.rows.get(f"{COLLECTED_ROW.prefix}{name}/{effect.fields['number']}")
         require(row is not None, "a reported result of a standing job is on disk", effect)
-        outcome = msgpack.decode(row or b"", type=CollectedResult).outcome
+        outcome = COLLECTED_ROW.decode(row or b"").outcome
         is_whole = all(host.blobs.size(cid) is not None for cid in outcome.cids)
         require(is_whole, "a reported result of a standing job is on disk", effect)
         reported = self._reported.setdefault((host.index, name), set())

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from msgspec import msgpack
-
 from meshd.core import BlobDamaged, FilePublished, Note, Persist, StandingJobWanted
 from meshd.core.storage import DAMAGED
 from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW, STORE_SHARE_MAX
-from meshd.scheduler.standing.duty import TASK_ROW, TaskRow
+from meshd.scheduler.standing.duty import TASK_ROW
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
     STANDING_JOB_ROW,
     CollectedResult,
     StandingJob,
-    StandingRow,
 )
 from meshd.scheduler.standing.tasks import DAMAGES_MAX
 from protocols.jobspec import JobSpec
@@ -71,23 +68,23 @@ class StandingOutcomes(Invariant):
         for row in step.effects:
             if type(row) is not Persist or not row.value:
                 continue
-            if row.key.startswith(TASK_ROW):
-                outcome = msgpack.decode(row.value, type=TaskRow).outcome
+            if row.key.startswith(TASK_ROW.prefix):
+                outcome = TASK_ROW.decode(row.value).outcome
                 self._made[outcome.task].update(outcome.cids)
-            elif row.key.startswith(COLLECTED_ROW) and host.running.standing.jobs:
-                self._check_code(host, msgpack.decode(row.value, type=CollectedResult))
+            elif row.key.startswith(COLLECTED_ROW.prefix) and host.running.standing.jobs:
+                self._check_code(host, COLLECTED_ROW.decode(row.value))
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._forgetful.add(host.id)
-        for key in (key for key in loss.rows if key.startswith(STANDING_JOB_ROW)):
-            name = key.removeprefix(STANDING_JOB_ROW)
+        for key in (key for key in loss.rows if key.startswith(STANDING_JOB_ROW.prefix)):
+            name = key.removeprefix(STANDING_JOB_ROW.prefix)
             programs = self._programs[host.id, name]
-            row = msgpack.decode(host.rows[key], type=StandingRow) if key in host.rows else None
+            row = STANDING_JOB_ROW.decode(host.rows[key]) if key in host.rows else None
             for version in (each for each in programs if not row or each > row.order.version):
                 self._forgotten[host.id, name, version].append(programs[version])
         for key, value in host.rows.items():
-            if key.startswith(COLLECTED_ROW):
-                result = msgpack.decode(value, type=CollectedResult)
+            if key.startswith(COLLECTED_ROW.prefix):
+                result = COLLECTED_ROW.decode(value)
                 gone = (cid for cid in result.outcome.cids if host.blobs.size(cid) is None)
                 self._bare.update((host.id, cid) for cid in gone)
 
@@ -182,10 +179,10 @@ def _check_taken(host: Host, published: FilePublished, step: Step) -> None:
     """Check that each running standing job whose pattern matches a new file has made a task."""
     rows = [row for row in step.effects if type(row) is Persist and row.value]
     notes = {note.code for note in step.effects if type(note) is Note}
-    if "standing-full" in notes or all(row.key != FILE_ROW + published.name for row in rows):
+    if "standing-full" in notes or all(row.key != FILE_ROW.prefix + published.name for row in rows):
         return
-    values = (row.value or b"" for row in rows if row.key.startswith(TASK_ROW))
-    tasks = (msgpack.decode(value, type=TaskRow) for value in values)
+    values = (row.value or b"" for row in rows if row.key.startswith(TASK_ROW.prefix))
+    tasks = (TASK_ROW.decode(value) for value in values)
     takers = {(task.origin, task.job) for task in tasks if task.outcome.file == published.name}
     for duty in host.running.standing_member.view():
         if not duty.row.stopped and matches(duty.row.order.pattern, published.name):

@@ -300,7 +300,7 @@ class JobSurvival:
 
     def _has_lost(self, sink: Host, job: JobId) -> bool:
         """Return whether a sink's disk has lost a result of any attempt at a job."""
-        prefixes = (f"{RESULT_ROW}{job}/", f"{RESULT_ROW}{job}~")
+        prefixes = (f"{RESULT_ROW.prefix}{job}/", f"{RESULT_ROW.prefix}{job}~")
         losses = (loss for loss in self._simulator.disk_faults if loss.node == sink.id)
         return any(key.startswith(prefixes) for loss in losses for key in loss.rows)
 
@@ -347,7 +347,7 @@ def is_run_of(name: JobId, job: JobId) -> bool:
 
 
 def _replicated_rows(host: Host, job: JobId) -> dict[str, bytes]:
-    prefix = f"{GUARD_ROW}{job}/"
+    prefix = f"{GUARD_ROW.prefix}{job}/"
     return {
         key.removeprefix(prefix): row for key, row in host.rows.items() if key.startswith(prefix)
     }

@@ -49,7 +49,7 @@ def homes(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
 def has_stored(home: Path, code: bytes) -> bool:
     query = "SELECT value FROM rows WHERE key LIKE ? || '%'"
     with closing(sqlite3.connect(home / "store.db")) as database:
-        return any(code in value for (value,) in database.execute(query, (DOSSIER_ROW,)))
+        return any(code in value for (value,) in database.execute(query, (DOSSIER_ROW.prefix,)))
 
 
 @pytest.mark.long

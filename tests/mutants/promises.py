@@ -12,7 +12,7 @@ from tests.mutants.registry import mutant
 
 @mutant("a sender that has lost its disk reuses its epoch and numbers", StreamNumbering, "restore")
 def stream_numbers_restart(original):
-    return lambda self, rows, now: original(self, {**rows, EPOCH_ROW: b"1"}, 0)
+    return lambda self, rows, now: original(self, {**rows, EPOCH_ROW.prefix: b"1"}, 0)
 
 
 @mutant("a sink that restarts mixes up the results of a job's shards", Sink, "restore")

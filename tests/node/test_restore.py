@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 import meshd
-from meshd.node.restore import ROW_POLICIES, RowPolicy, declare_restored
+from meshd.core.rows import RowPolicy, prefix_of
+from meshd.node.restore import declare_restored
+from meshd.node.stored_rows import row_kinds
 from meshd.scheduler.jobs import recovery_answers
 from meshd.scheduler.jobs.states import Phase
 from sim.drivers import discrete_event
@@ -67,10 +71,13 @@ def shown(world):
     return view.job, view.row.status
 
 
-def test_every_kind_of_row_has_one_policy():
-    sources = (path.read_text() for path in Path(meshd.__file__).parent.rglob("*.py"))
-    kinds = {kind for text in sources for kind in re.findall(r'_ROW = "(.+)"', text)}
-    assert sorted(kind for each in ROW_POLICIES.values() for kind in each) == sorted(kinds)
+@pytest.mark.long
+def test_a_process_without_a_node_knows_every_kind_of_row():
+    source = "".join(path.read_text() for path in Path(meshd.__file__).parent.rglob("*.py"))
+    assert not re.findall(r'_ROW = "', source), "declare each kind of row as a RowKind"
+    program = "from meshd.node.stored_rows import row_kinds; print(*row_kinds())"
+    known = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert sorted(known) == sorted(re.findall(r'= RowKind\(\s*"(.+?)"', source))
 
 
 def test_a_restore_drops_the_votes_changes_only_what_it_may_and_can_be_repeated():
@@ -79,7 +86,9 @@ def test_a_restore_drops_the_votes_changes_only_what_it_may_and_can_be_repeated(
         first = declare_restored(host.rows, world.now, host.id)
         rows = {k: v for k, v in (host.rows | first.changes).items() if v is not None}
         assert first.jobs == (["job-1"] if name == "a" else [])
-        assert all(key.startswith(ROW_POLICIES[RowPolicy.REWRITTEN]) for key in first.changes)
+        assert {row_kinds()[prefix_of(key)].policy for key in first.changes} == {
+            RowPolicy.REWRITTEN
+        }
         assert not any(key.startswith("guard/") for key in rows)
         second = declare_restored(rows, world.now, host.id)
         assert rows | second.changes == rows

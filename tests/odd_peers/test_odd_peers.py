@@ -246,7 +246,7 @@ def test_an_odd_row_on_disk_is_set_aside_and_its_job_goes_on(key: str, value: by
     rows[key] = value
     world.restart("b")
     world.run_for(2 * MINUTE)
-    assert rows[SET_ASIDE_ROW + key] == value and key in world.node("b").set_aside
+    assert rows[SET_ASIDE_ROW.prefix + key] == value and key in world.node("b").set_aside
     assert world.job(job).row.status is JobStatus.COMPLETED
 
 

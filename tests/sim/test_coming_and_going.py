@@ -181,7 +181,7 @@ def test_a_restart_during_a_gap_does_not_bridge_it(has_seed: bool) -> None:
         world.run_for(SECOND)
     world.kill("station")
     if not has_seed:
-        del world.host("station").rows[JOINED_ROW]
+        del world.host("station").rows[JOINED_ROW.prefix]
     world.restart("station")
     assert links_during(world, 67, 200) == set()
     assert links_during(world, 210, 240) == {"planned near"}

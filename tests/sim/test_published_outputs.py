@@ -212,7 +212,9 @@ def test_a_restarted_holder_repairs_its_copy_from_the_other(lost, is_gone_at_sta
     world.inject(world.host(name), FileRemoved(file.name))
     world.run_for(SECOND)
     rows = [key for key in world.host(name).rows if not key.startswith("listed/")]
-    assert [key for key in rows if file.name in key] == [published.REMOVED_OUTPUT_ROW + file.name]
+    assert [key for key in rows if file.name in key] == [
+        published.REMOVED_OUTPUT_ROW.prefix + file.name
+    ]
 
 
 @pytest.mark.long

@@ -102,7 +102,9 @@ def upgrade(world: World, error_ns: Duration) -> None:
     """Restart n1 from a store without a steady clock, as releases up to 0.4.0 leave it."""
     world.kill("n1")
     host = world.host("n1")
-    world.replace_rows(host, {key: row for key, row in host.rows.items() if key != CLOCK_ROW})
+    world.replace_rows(
+        host, {key: row for key, row in host.rows.items() if key != CLOCK_ROW.prefix}
+    )
     set_date(world, "n1", error_ns, reboots=False)
 
 

@@ -7,8 +7,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
-from msgspec import msgpack
-
 from meshd.core import (
     Effect,
     Event,
@@ -20,6 +18,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
 )
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.trust.certificates import invalid_reason, renews, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import (
@@ -52,8 +51,8 @@ UNKNOWN = "unknown-author"
 SIGNING_SKEW_NS = MINUTE
 """Time by which a version of the sky may be dated after its manifest, by another clock."""
 
-CERTIFICATE_ROW = "own-certificate"
-"""Key of the stored row that holds the latest renewal of this node's certificate."""
+CERTIFICATE_ROW = RowKind("own-certificate", packed(SignedCertificate), RowPolicy.DATA)
+"""The stored row that holds the latest renewal of this node's certificate."""
 
 _INVALID = {
     "certificate-revoked": "was revoked; ask the operator for a new invitation",
@@ -284,8 +283,7 @@ class Trust:
     def _restore(self, configured: Certificate, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Use the stored renewal, unless the configured certificate is later or a different one."""
         self._remember(self._me, configured)
-        for value in [value for key, value in rows if key == CERTIFICATE_ROW]:
-            sealed = msgpack.decode(value, type=SignedCertificate)
+        for _, sealed in CERTIFICATE_ROW.read(rows):
             with suppress(ProtocolError):  # Its operator may not be trusted in this run.
                 stored = verify_certificate(sealed, self._me, self.policy, self._verifier)
                 if renews(stored, configured):

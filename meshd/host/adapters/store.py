@@ -248,7 +248,7 @@ def read_rows(connection: sqlite3.Connection) -> TableScan:
         key = stored_key.decode(errors="backslashreplace")
         if value is None or checksum not in (None, _checksum(stored_key, value)):
             scan.damaged.append(key)
-            key = SET_ASIDE_ROW + key.removeprefix(SET_ASIDE_ROW)
+            key = SET_ASIDE_ROW.prefix + key.removeprefix(SET_ASIDE_ROW.prefix)
         elif checksum is None:
             scan.unchecked[key] = value
         scan.rows[key] = value or b""

@@ -50,7 +50,7 @@ def discard_damaged_rows(home: Path) -> tuple[str, ...]:
     with HomeLock(home), closing(Store(home / STORE)) as store:
         checked = check_rows(store.load())
         sound = {key for key, _ in checked.usable}  # A key may have been written again since.
-        keys = [SET_ASIDE_ROW + key for key in checked.set_aside]
+        keys = [SET_ASIDE_ROW.prefix + key for key in checked.set_aside]
         keys += [key for key in checked.set_aside if key not in sound]
         deletions: list[tuple[str, bytes | None]] = [(key, None) for key in keys]
         trio.run(store.commit, deletions)

@@ -23,8 +23,6 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from msgspec import msgpack
-
 from meshd.base.names import some_names
 from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_store import RELEASED_SUFFIX, SMALL_DATABASE
@@ -57,13 +55,10 @@ from meshd.host.backup.manifest import (
 from meshd.host.backup.row_damage import DISCARD_ADVICE, check_store
 from meshd.network.blobs.pins import KEPT_ROW
 from meshd.network.files.published import FILE_ROW
-from meshd.network.files.table import file_rows
-from meshd.scheduler.jobs.states import RESULT_ROW, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
     STANDING_JOB_ROW,
-    CollectedResult,
-    StandingRow,
 )
 from protocols.errors import MALFORMED, InputError, MeshError
 
@@ -393,13 +388,13 @@ def _connect(path: Path, timeout_s: float = 5.0) -> sqlite3.Connection:
 def _required_by(key: bytes | None, value: bytes | None) -> Iterable[str]:
     """Return the blobs of a row if it records a kept blob, a published file or a job's result."""
     name = (key or b"").decode(errors="replace")
-    if name.startswith(KEPT_ROW):
+    if name.startswith(KEPT_ROW.prefix):
         return _CID.findall(name)
     with suppress(*MALFORMED):  # The node sets an unreadable row aside.
-        if name.startswith(FILE_ROW):
-            return [file_rows.decode(value or b"").cid]
-        if name.startswith(RESULT_ROW):
-            return result_rows.decode(value or b"").cids
+        if name.startswith(FILE_ROW.prefix):
+            return [FILE_ROW.decode(value or b"").cid]
+        if name.startswith(RESULT_ROW.prefix):
+            return RESULT_ROW.decode(value or b"").cids
     return []
 
 
@@ -407,14 +402,14 @@ def _required_by_standing_jobs(store: sqlite3.Connection) -> Iterator[str]:
     """Yield the blobs of the programs and the unreleased results of this node's standing jobs."""
     query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM rows WHERE key GLOB ?"
     released: dict[str, int] = {}
-    for key, value in store.execute(query, (f"{STANDING_JOB_ROW}*",)):
+    for key, value in store.execute(query, (f"{STANDING_JOB_ROW.prefix}*",)):
         with suppress(*MALFORMED):
-            job = msgpack.decode(value or b"", type=StandingRow)
-            released[key.decode().removeprefix(STANDING_JOB_ROW)] = job.released
+            job = STANDING_JOB_ROW.decode(value or b"")
+            released[key.decode().removeprefix(STANDING_JOB_ROW.prefix)] = job.released
             yield from job.order.spec.cids
-    for _, value in store.execute(query, (f"{COLLECTED_ROW}*",)):
+    for _, value in store.execute(query, (f"{COLLECTED_ROW.prefix}*",)):
         with suppress(*MALFORMED):
-            result = msgpack.decode(value or b"", type=CollectedResult)
+            result = COLLECTED_ROW.decode(value or b"")
             if result.job in released and result.number > released[result.job]:
                 yield from result.outcome.cids
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from meshd.core import Effect, Note, OpenBlob, OwnerKind, Persist, ReleaseBlob, Started
 from meshd.core.blob_ledger import footprint
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.holds import Holds
 from meshd.routing.steady_clock import SteadyClock
@@ -22,8 +23,8 @@ IDLE_NS = 600 * SECOND
 It starts when the blob is stored or the daemon restarts.
 """
 
-KEPT_ROW = "blob/"
-"""Key prefix of the stored rows that mark the blobs that a user has pinned."""
+KEPT_ROW = RowKind("blob/", bytes, RowPolicy.DATA)
+"""The stored rows that mark the blobs that a user has pinned."""
 
 REPAIR_AGAIN_NS = HOUR
 """Minimum time between two unrequested repairs of a blob, for a disk may damage every copy."""
@@ -116,8 +117,8 @@ class PinSet:
         return byte_hops
 
     def restore(self, started: Started, now: Instant) -> None:
-        rows = [key for key, _ in started.rows if key.startswith(KEPT_ROW)]
-        for cid in (Cid(key.removeprefix(KEPT_ROW)) for key in rows):
+        rows = [key for key, _ in started.rows if key.startswith(KEPT_ROW.prefix)]
+        for cid in (Cid(key.removeprefix(KEPT_ROW.prefix)) for key in rows):
             self.holds.declare(OwnerKind.KEPT, cid, [cid])
         self._pins.update(dict.fromkeys(started.blobs))
         idle = (cid for cid in self._pins if cid not in self.holds)
@@ -196,7 +197,7 @@ class PinSet:
         if is_kept and self.kept_count >= KEPT_MAX:
             return [Note("kept-full", {"cid": cid, "max": KEPT_MAX})]
         self.holds.declare(OwnerKind.KEPT, cid, [cid] if is_kept else [])
-        return [Persist(KEPT_ROW + cid, b"" if is_kept else None)]
+        return [Persist(KEPT_ROW.prefix + cid, b"" if is_kept else None)]
 
     def next_deadline(self) -> Instant | None:
         if self._evictable:

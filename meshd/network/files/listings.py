@@ -30,6 +30,7 @@ from meshd.core import (
     TrustRevoked,
 )
 from meshd.core.refusals import refusal
+from meshd.core.rows import RowKind, RowPolicy, decode_time, packed
 from meshd.network.courier import Courier
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
@@ -46,14 +47,14 @@ from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Instant, NodeId
 
-LISTED_ROW = "listed/"
-"""Key prefix of the stored rows of other nodes' files. The node's id and the name follow."""
+LISTED_ROW = RowKind("listed/", packed(PublishedFile), RowPolicy.SOFT_STATE)
+"""The stored rows of other nodes' files. The node's id and the name follow."""
 
-LISTING_ROW = "listing/"
-"""Key prefix of the stored rows that say, for each other node, as of when its files are known."""
+LISTING_ROW = RowKind("listing/", decode_time, RowPolicy.SOFT_STATE)
+"""The stored rows that say, for each other node, as of when its files are known."""
 
-EXCLUDED_ROW = "listing-excluded/"
-"""Key prefix of the empty rows that mark the lists of nodes without a valid certificate."""
+EXCLUDED_ROW = RowKind("listing-excluded/", bytes.decode, RowPolicy.SOFT_STATE)
+"""The empty rows that mark the lists of nodes without a valid certificate."""
 
 POLL_NS = 60 * SECOND
 """Interval at which a follower asks a node that is in contact for changes to its files."""
@@ -140,27 +141,27 @@ class FileListings:
         return self.retries.next_deadline() if self._is_following else None
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
-        files: dict[NodeId, list[bytes]] = defaultdict(list)
+        files: dict[NodeId, list[PublishedFile]] = defaultdict(list)
         for key, value in rows:
-            if key.startswith(LISTED_ROW):
-                files[NodeId(key.split("/")[1])].append(value)
-            elif key.startswith(LISTING_ROW):
-                listing = self._listing(NodeId(key.removeprefix(LISTING_ROW)))
-                listing.as_of = int(value)
+            if key.startswith(LISTED_ROW.prefix):
+                files[NodeId(key.split("/")[1])].append(LISTED_ROW.decode(value))
+            elif key.startswith(LISTING_ROW.prefix):
+                listing = self._listing(NodeId(key.removeprefix(LISTING_ROW.prefix)))
+                listing.as_of = LISTING_ROW.decode(value)
         for node, values in files.items():
             listing = self._listing(node)
             listing.table.restore(values)
             listing.cursor = max(file.published_at for file in listing.table.files.values())
             self._note_outputs(node, listing.table.files.values())
         for key, _ in rows:
-            if key.startswith(EXCLUDED_ROW):
-                self._listing(NodeId(key.removeprefix(EXCLUDED_ROW))).is_excluded = True
+            if key.startswith(EXCLUDED_ROW.prefix):
+                self._listing(NodeId(key.removeprefix(EXCLUDED_ROW.prefix))).is_excluded = True
 
     # --- the nodes that have files ----------------------------------------------------------------
 
     def _listing(self, node: NodeId) -> FileListing:
         if node not in self._listings:
-            self._listings[node] = FileListing(FileTable(f"{LISTED_ROW}{node}/"))
+            self._listings[node] = FileListing(FileTable(f"{LISTED_ROW.prefix}{node}/"))
             self.retries.add(node, 0)
         return self._listings[node]
 
@@ -178,14 +179,14 @@ class FileListings:
             return self._forget(node)
         listing.is_excluded = True
         listing.is_awaited = False
-        return [Persist(EXCLUDED_ROW + node, b"")]
+        return [Persist(EXCLUDED_ROW.prefix + node, b"")]
 
     def _readmit(self, node: NodeId) -> list[Effect]:
         listing = self._listings.get(node)
         if listing is None or not listing.is_excluded:
             return []
         listing.is_excluded = False
-        return [Persist(EXCLUDED_ROW + node, None)]
+        return [Persist(EXCLUDED_ROW.prefix + node, None)]
 
     def _says_it_has_files(self, node: NodeId) -> bool:
         member = self._router.directory.members.get(node)
@@ -199,7 +200,7 @@ class FileListings:
         listing.is_awaited = False
         self.retries.remove(node)
         removals = map(listing.table.remove, list(listing.table.files))
-        return [*removals, *unmarked, Persist(LISTING_ROW + node, None)]
+        return [*removals, *unmarked, Persist(LISTING_ROW.prefix + node, None)]
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -306,7 +307,7 @@ class FileListings:
         if not table.files and not self._says_it_has_files(node):
             return [*effects, *self._forget(node)]
         if effects or changes.added:  # A reply without news is not worth a commit.
-            effects.append(Persist(LISTING_ROW + node, b"%d" % listing.as_of))
+            effects.append(Persist(LISTING_ROW.prefix + node, b"%d" % listing.as_of))
         return effects
 
 

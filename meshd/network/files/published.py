@@ -25,6 +25,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.files import FileExpected, Original, OriginalsChanged
+from meshd.core.rows import RowKind, RowPolicy, decode_time, packed
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.names import name_fault
@@ -35,23 +36,21 @@ from protocols.bounds import BLOB_BYTES_MAX
 from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
 from protocols.types import SECOND, Cid, Instant, NodeId
 
-FILE_ROW = "file/"
-"""Key prefix of the stored rows of this node's published files."""
+FILE_ROW = RowKind("file/", packed(PublishedFile), RowPolicy.DATA)
+"""The stored rows of this node's published files."""
 
-ORIGINAL_ROW = "original/"
-"""Key prefix of the stored row of an `Original`. The name of its published file follows."""
+ORIGINAL_ROW = RowKind("original/", packed(Original), RowPolicy.DATA)
+"""The stored row of an `Original`. The name of its published file follows."""
 
-HOLDER_ROW = "other-holder/"
-"""Key prefix of the row that names the node with an output's other copy. The name follows."""
+HOLDER_ROW = RowKind("other-holder/", bytes.decode, RowPolicy.DATA)
+"""The row that names the node with an output's other copy. The name follows."""
 
-FOREIGN_ROW = "foreign-file/"
-"""Key prefix of the row that marks a file as another operator's output. It repeats the file's."""
+FOREIGN_ROW = RowKind("foreign-file/", packed(PublishedFile), RowPolicy.DATA)
+"""The row that marks a file as another operator's output. It repeats the file's."""
 
-REMOVED_OUTPUT_ROW = "removed-output/"
-"""Key prefix of the row with the steady time at which an output was removed. Its name follows."""
+REMOVED_OUTPUT_ROW = RowKind("removed-output/", decode_time, RowPolicy.DATA)
+"""The row with the steady time at which an output was removed. Its name follows."""
 
-original_rows = msgspec.msgpack.Decoder(Original)
-"""The decoder of an `Original`'s stored row."""
 
 PUBLISHED_MAX = 50_000
 """Maximum number of files that one node publishes at a time. More fail with "files-full"."""
@@ -115,8 +114,8 @@ class PublishedFiles:
         self._router = router
         self._blobs = blobs
         self.holds = blobs.holds
-        self._table = FileTable(FILE_ROW)
-        self._foreign = FileTable(FOREIGN_ROW)
+        self._table = FileTable(FILE_ROW.prefix)
+        self._foreign = FileTable(FOREIGN_ROW.prefix)
         """The foreign files, which are in `_table` too."""
         self._usage = FileUsage()
         self._own_usage = FileUsage()
@@ -229,20 +228,24 @@ class PublishedFiles:
 
     def _restore(self, started: Started, steady: Instant) -> list[Effect]:
         """Hold the stored files again, and await the repair of those whose blobs are gone."""
-        self._table.restore(value for key, value in started.rows if key.startswith(FILE_ROW))
+        self._table.restore(file for _, file in FILE_ROW.read(started.rows))
         removed = []
         for key, value in started.rows:
-            if key.startswith(ORIGINAL_ROW):
-                self._originals[key.removeprefix(ORIGINAL_ROW)] = original_rows.decode(value)
-            elif key.startswith(HOLDER_ROW):
-                self._other_holders[key.removeprefix(HOLDER_ROW)] = NodeId(value.decode())
-            elif key.startswith(REMOVED_OUTPUT_ROW):
-                removed.append((int(value), key.removeprefix(REMOVED_OUTPUT_ROW)))
+            if key.startswith(ORIGINAL_ROW.prefix):
+                self._originals[key.removeprefix(ORIGINAL_ROW.prefix)] = ORIGINAL_ROW.decode(value)
+            elif key.startswith(HOLDER_ROW.prefix):
+                self._other_holders[key.removeprefix(HOLDER_ROW.prefix)] = NodeId(
+                    HOLDER_ROW.decode(value)
+                )
+            elif key.startswith(REMOVED_OUTPUT_ROW.prefix):
+                removed.append(
+                    (REMOVED_OUTPUT_ROW.decode(value), key.removeprefix(REMOVED_OUTPUT_ROW.prefix))
+                )
         self._removed_outputs = OrderedDict.fromkeys(name for _, name in sorted(removed))
         effects: list[Effect] = []
         for name in [name for name in self._other_holders if self.get(name) is None]:
             effects += self.set_other_holder(name, None)  # Release 0.4.0 has removed the file.
-        self._foreign.restore(value for key, value in started.rows if key.startswith(FOREIGN_ROW))
+        self._foreign.restore(file for _, file in FOREIGN_ROW.read(started.rows))
         for file in [file for file in self._foreign.after(-1) if self.get(file.name) != file]:
             effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
         for file in self.view():
@@ -442,7 +445,7 @@ class PublishedFiles:
         effects = self._remove(name, steady)
         if file is not None and file.copy is not None:
             self._removed_outputs[name] = None
-            effects.append(Persist(REMOVED_OUTPUT_ROW + name, b"%d" % steady))
+            effects.append(Persist(REMOVED_OUTPUT_ROW.prefix + name, b"%d" % steady))
             if len(self._removed_outputs) > REMOVED_OUTPUTS_MAX:
                 effects.append(self._forget_removal(next(iter(self._removed_outputs))))
         return effects
@@ -453,7 +456,7 @@ class PublishedFiles:
 
     def _forget_removal(self, name: str) -> Persist:
         del self._removed_outputs[name]
-        return Persist(REMOVED_OUTPUT_ROW + name, None)
+        return Persist(REMOVED_OUTPUT_ROW.prefix + name, None)
 
     def _remove(self, name: str, steady: Instant) -> list[Effect]:
         file = self.get(name)
@@ -472,15 +475,17 @@ class PublishedFiles:
         """Record the node with the other copy of an output, or with None that there is none."""
         if node is not None:
             self._other_holders[name] = node
-            return [Persist(HOLDER_ROW + name, node.encode())]
-        return [Persist(HOLDER_ROW + name, None)] if self._other_holders.pop(name, None) else []
+            return [Persist(HOLDER_ROW.prefix + name, node.encode())]
+        return (
+            [Persist(HOLDER_ROW.prefix + name, None)] if self._other_holders.pop(name, None) else []
+        )
 
     def _record(self, name: str, original: Original | None) -> Persist:
         if original is None:
             self._originals.pop(name, None)
-            return Persist(ORIGINAL_ROW + name, None)
+            return Persist(ORIGINAL_ROW.prefix + name, None)
         self._originals[name] = original
-        return Persist(ORIGINAL_ROW + name, msgspec.msgpack.encode(original))
+        return Persist(ORIGINAL_ROW.prefix + name, msgspec.msgpack.encode(original))
 
     def _next_stamp(self, steady: Instant) -> Instant:
         self._stamp = max(steady, self._stamp + 1)

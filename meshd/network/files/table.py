@@ -14,9 +14,6 @@ from protocols.appended import shortened
 from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant
 
-file_rows = msgspec.msgpack.Decoder(PublishedFile)
-"""The decoder of a file's stored row."""
-
 _published_at = attrgetter("published_at")
 
 
@@ -41,9 +38,9 @@ class FileTable:
         self._first = 0
         """The index in `_by_time` before which all files have been removed."""
 
-    def restore(self, values: Iterable[bytes]) -> None:
+    def restore(self, files: Iterable[PublishedFile]) -> None:
         """Add the files of stored rows, oldest first."""
-        for file in sorted(map(file_rows.decode, values), key=_published_at):
+        for file in sorted(files, key=_published_at):
             self.put(file)
 
     def after(self, at: Instant) -> Iterator[PublishedFile]:

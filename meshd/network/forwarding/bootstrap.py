@@ -11,7 +11,6 @@ closes any bootstrap link when a predicted gap begins (`planned_gaps.py`).
 
 from __future__ import annotations
 
-import msgspec
 from msgspec import UNSET
 
 from meshd.core import (
@@ -28,16 +27,10 @@ from meshd.network.forwarding.dialing import dial_timeout_ns
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
+from meshd.network.gossip.saved_statements import SAVED_ROW
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
-from protocols.errors import ProtocolError
-from protocols.record import Presence, Record, read
+from protocols.record import Presence, Statement
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
-
-SAVED_ROW = "kept/"
-"""Key prefix of the statements that gossip stores (`meshd/network/gossip/saved_statements.py`).
-
-Bootstrap reads the addresses of former neighbours from these rows.
-"""
 
 DIALLED_AT_ONCE = 3
 """Number of bootstrap candidates that are dialled in parallel."""
@@ -128,21 +121,16 @@ class Bootstrap:
     def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[Effect]:
         effects = self._seeds.restore(rows)
         self._gaps.restore(rows, self._seeds.addresses())
-        for key, value in rows:
-            if key.startswith(SAVED_ROW):
-                self._restore_neighbour(value)
+        for _, entry in SAVED_ROW.read(rows):
+            self._restore_neighbour(entry.statement)
         return effects
 
-    def _restore_neighbour(self, row: bytes) -> None:
+    def _restore_neighbour(self, statement: Statement) -> None:
         """Read a former neighbour's addresses from a stored presence statement.
 
         Expired statements are used too. That is safe, because whoever answers at the address must
         still prove its identity.
         """
-        try:
-            statement = read(msgspec.msgpack.decode(row, type=Record))
-        except (ProtocolError, msgspec.DecodeError):
-            return
         if isinstance(statement.body, Presence) and statement.body.addresses:
             self._former[NodeId(statement.author)] = statement.body.addresses
 

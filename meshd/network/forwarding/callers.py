@@ -12,10 +12,11 @@ from dataclasses import dataclass
 
 from meshd.base.waits import Backoff, Pace
 from meshd.core import Effect, OpenLink, Persist
+from meshd.core.rows import RowKind, RowPolicy
 from protocols.types import SECOND, Instant, NodeId
 
-CALLER_ROW = "caller/"
-"""Key prefix of the stored rows that hold the addresses of each caller."""
+CALLER_ROW = RowKind("caller/", bytes.decode, RowPolicy.SOFT_STATE)
+"""The stored rows that hold the addresses of each caller."""
 
 CALLERS_MAX = 64
 """Maximum number of remembered callers. The one that connected least recently is evicted."""
@@ -49,9 +50,9 @@ class Callers:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         for key, value in rows:
-            if key.startswith(CALLER_ROW):
-                addresses = tuple(value.decode().split())
-                self._callers[NodeId(key.removeprefix(CALLER_ROW))] = _Caller(addresses)
+            if key.startswith(CALLER_ROW.prefix):
+                addresses = tuple(CALLER_ROW.decode(value).split())
+                self._callers[NodeId(key.removeprefix(CALLER_ROW.prefix))] = _Caller(addresses)
 
     def add(self, node: NodeId) -> list[Effect]:
         """Remember a node whose hello asked for a standing link, and reset its dial-back delay."""
@@ -66,11 +67,11 @@ class Callers:
         if caller is None or caller.addresses == addresses:
             return []
         caller.addresses = addresses
-        return [Persist(CALLER_ROW + node, "\n".join(addresses).encode())]
+        return [Persist(CALLER_ROW.prefix + node, "\n".join(addresses).encode())]
 
     def forget(self, node: NodeId) -> list[Effect]:
         """Stop dialling a node back, and delete its stored addresses."""
-        return [Persist(CALLER_ROW + node, None)] if self._callers.pop(node, None) else []
+        return [Persist(CALLER_ROW.prefix + node, None)] if self._callers.pop(node, None) else []
 
     def hurry(self) -> None:
         """Reset the backoff of every caller, because this node's own addresses have changed."""

@@ -16,6 +16,7 @@ import msgspec
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.fair_queue import Key as Key
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
@@ -51,8 +52,8 @@ store, and any number of sources at four fifths. Light sources and other lanes a
 PARKED_FACTOR = 8
 """Multiple of the free room that a source's packets may fill while they wait for a contact."""
 
-CUSTODY_ROW = "custody/"
-"""Key prefix of the stored rows in which a relay keeps durable packets."""
+CUSTODY_ROW = RowKind("custody/", protocols.LINK.decode, RowPolicy.REPEATED)
+"""The stored rows in which a relay keeps durable packets."""
 
 
 def is_durable_relay(packet: Packet) -> bool:
@@ -79,12 +80,12 @@ def delete_custody_row(key: Key) -> Persist:
 
 def restore_packets(rows: Iterable[tuple[str, bytes]]) -> list[Packet]:
     """Decode the packets in custody from the (key, value) rows loaded at startup."""
-    messages = [protocols.LINK.decode(value) for key, value in rows if key.startswith(CUSTODY_ROW)]
+    messages = [message for _, message in CUSTODY_ROW.read(rows)]
     return [packet for packet in messages if isinstance(packet, Packet)]
 
 
 def _row_key(key: Key) -> str:
-    return f"{CUSTODY_ROW}{key[0]}/{key[1]}"
+    return f"{CUSTODY_ROW.prefix}{key[0]}/{key[1]}"
 
 
 class Custody(msgspec.Struct, frozen=True, gc=False):

@@ -12,11 +12,9 @@ from collections.abc import Iterable
 import msgspec
 
 from meshd.core import Effect, Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.routing.router import Router
 from protocols.types import Instant, NodeId
-
-JOINED_ROW = "joined/"
-"""Key of the stored row that holds the node's `JoinRecord`."""
 
 SITES_MAX = 4_096
 """Maximum number of sites in a `JoinRecord`. In a larger mesh, every site counts as occupied."""
@@ -31,6 +29,10 @@ class JoinRecord(msgspec.Struct, frozen=True):
     """The bootstrap nodes at that time. A further one may lead to another mesh."""
     occupied: frozenset[str] | None
     """The sites that run a daemon, or None if any site may do so."""
+
+
+JOINED_ROW = RowKind("joined/", packed(JoinRecord), RowPolicy.FACT)
+"""The stored row that holds the node's `JoinRecord`."""
 
 
 class PlannedGaps:
@@ -55,8 +57,7 @@ class PlannedGaps:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], seeds: Iterable[NodeId]) -> None:
         """Load the stored record, unless one of `seeds` has been configured since."""
-        if (row := dict(rows).get(JOINED_ROW)) is not None:
-            record = msgspec.msgpack.decode(row, type=JoinRecord)
+        if (record := JOINED_ROW.read_one(rows)) is not None:
             self._is_stored = True
             self._record = record if set(seeds) <= set(record.seeds) else None
 
@@ -77,7 +78,7 @@ class PlannedGaps:
         if not (has_changed and record.seeds):
             return []
         self._is_stored = True
-        return [Persist(JOINED_ROW, msgspec.msgpack.encode(record, order="deterministic"))]
+        return [Persist(JOINED_ROW.prefix, msgspec.msgpack.encode(record, order="deterministic"))]
 
     def infer_join(self, former: Iterable[NodeId]) -> None:
         """Count the node as joined if a neighbour from before its restart is known at a site.
@@ -91,7 +92,7 @@ class PlannedGaps:
 
     def forget(self) -> list[Effect]:
         """Make the node join anew, as if it had never had a planned link."""
-        effects: list[Effect] = [Persist(JOINED_ROW, None)] if self._is_stored else []
+        effects: list[Effect] = [Persist(JOINED_ROW.prefix, None)] if self._is_stored else []
         self._record = None
         self._is_stored = False
         return effects

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from meshd.core import Effect, Note, Persist
+from meshd.core.rows import RowKind, RowPolicy
 from protocols.types import NodeId
 
-BOOTSTRAP_ROW = "bootstrap/"
-"""Key prefix of the stored rows that hold the most recently added address of each seed."""
+BOOTSTRAP_ROW = RowKind("bootstrap/", bytes.decode, RowPolicy.DATA)
+"""The stored rows that hold the most recently added address of each seed."""
 
-OLDER_ROW = "bootstrap-older/"
-"""Key prefix of the stored rows that hold the other addresses of each seed, one on each line.
+OLDER_ROW = RowKind("bootstrap-older/", bytes.decode, RowPolicy.DATA)
+"""The stored rows that hold the other addresses of each seed, one on each line.
 
 They have rows of their own because releases up to 0.3.0 read a `BOOTSTRAP_ROW` as one address.
 """
@@ -45,14 +46,16 @@ class Seeds:
         """Load the stored addresses, and delete those of seeds that an earlier release removed."""
         effects: list[Effect] = []
         for key, value in rows:
-            if key.startswith(BOOTSTRAP_ROW):
-                self._stored[NodeId(key.removeprefix(BOOTSTRAP_ROW))] = (value.decode(),)
+            if key.startswith(BOOTSTRAP_ROW.prefix):
+                self._stored[NodeId(key.removeprefix(BOOTSTRAP_ROW.prefix))] = (
+                    BOOTSTRAP_ROW.decode(value),
+                )
         for key, value in rows:
-            if not key.startswith(OLDER_ROW):
+            if not key.startswith(OLDER_ROW.prefix):
                 continue
-            node = NodeId(key.removeprefix(OLDER_ROW))
+            node = NodeId(key.removeprefix(OLDER_ROW.prefix))
             if node in self._stored:
-                older = value.decode().split("\n")
+                older = OLDER_ROW.decode(value).split("\n")
                 self._stored[node] = tuple(dict.fromkeys((*self._stored[node], *older)))
             else:
                 effects.append(Persist(key, None))
@@ -82,7 +85,9 @@ class Seeds:
         if addresses:
             self._stored[node] = addresses
         newest = addresses[0].encode() if addresses else None
-        effects: list[Effect] = [Persist(BOOTSTRAP_ROW + node, newest)]
+        effects: list[Effect] = [Persist(BOOTSTRAP_ROW.prefix + node, newest)]
         if addresses[1:] != before[1:]:
-            effects.append(Persist(OLDER_ROW + node, "\n".join(addresses[1:]).encode() or None))
+            effects.append(
+                Persist(OLDER_ROW.prefix + node, "\n".join(addresses[1:]).encode() or None)
+            )
         return effects

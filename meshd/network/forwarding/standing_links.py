@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshd.core import Effect, Persist
+from meshd.core.rows import RowKind, RowPolicy
 from protocols.types import NodeId
 
-STANDING_ROW = "standing/"
-"""Key prefix of the stored rows that hold the addresses of each persistent standing link."""
+STANDING_ROW = RowKind("standing/", bytes.decode, RowPolicy.DATA)
+"""The stored rows that hold the addresses of each persistent standing link."""
 
 ADDRESSES_MAX = 4
 """Maximum number of addresses kept per node. The least recently successful one is dropped."""
@@ -44,9 +45,9 @@ class StandingLinks:
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Load the persistent standing links from the rows stored before a restart."""
         for key, value in rows:
-            if key.startswith(STANDING_ROW):
-                node = NodeId(key[len(STANDING_ROW) :])
-                self._addresses[node] = tuple(value.decode().split("\n"))
+            if key.startswith(STANDING_ROW.prefix):
+                node = NodeId(key[len(STANDING_ROW.prefix) :])
+                self._addresses[node] = tuple(STANDING_ROW.decode(value).split("\n"))
                 self._persistent[node] = None
 
     def want(self, node: NodeId, *addresses: str, keep: bool, linked: bool) -> list[Effect]:
@@ -79,10 +80,10 @@ class StandingLinks:
             return self._put(node, left)
         self._addresses.pop(node, None)
         persistent = self._persistent.pop(node, False) is None
-        return [Persist(STANDING_ROW + node, None)] if persistent else []
+        return [Persist(STANDING_ROW.prefix + node, None)] if persistent else []
 
     def _put(self, node: NodeId, addresses: tuple[str, ...]) -> list[Effect]:
         self._addresses[node] = addresses[:ADDRESSES_MAX]
         if node not in self._persistent:
             return []
-        return [Persist(STANDING_ROW + node, "\n".join(self._addresses[node]).encode())]
+        return [Persist(STANDING_ROW.prefix + node, "\n".join(self._addresses[node]).encode())]

@@ -35,6 +35,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.roster import Roster, StatementEntry, decode_entry
+from meshd.core.rows import RowKind, RowPolicy, decode_count
 from meshd.core.trust.revoked_certificates import KnownRevocations
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.anti_entropy import AntiEntropy
@@ -108,8 +109,8 @@ limit of the wire format.
 SEQUENCE_BLOCK = 1_000
 """Number of statement sequence numbers that are reserved on disk with one write."""
 
-SEQUENCE_ROW = "sequence"
-"""Key of the stored row that holds the highest reserved statement sequence number."""
+SEQUENCE_ROW = RowKind("sequence", decode_count, RowPolicy.SOFT_STATE)
+"""The stored row that holds the highest reserved statement sequence number."""
 
 _OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManifest)
 """The kinds of statement for which a node's present state overrides what it signed earlier."""
@@ -266,7 +267,7 @@ class Gossip:
                 return self._revoke(event.node)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
+        self._sequence = SEQUENCE_ROW.read_one(rows) or 0
         self._first_sequence = self._sequence
         self._duplicate_after = self._started_at = now
         self._digests.start(now)
@@ -368,7 +369,7 @@ class Gossip:
         if self._sequence + SEQUENCE_BLOCK // 2 < self._reserved:
             return []
         self._reserved = self._sequence + SEQUENCE_BLOCK
-        return [Persist(SEQUENCE_ROW, str(self._reserved).encode())]
+        return [Persist(SEQUENCE_ROW.prefix, str(self._reserved).encode())]
 
     def _publish(self, event: Publish, now: Instant, *, may_wait: bool = True) -> list[Effect]:
         if isinstance(event.body, SkyManifest):

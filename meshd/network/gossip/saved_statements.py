@@ -19,6 +19,7 @@ import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, list_of
 from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.routing.steady_clock import SteadyClock
@@ -30,29 +31,24 @@ from protocols.sky import SkyManifest
 from protocols.tag import tag_of
 from protocols.types import Instant, NodeId
 
-SAVED_ROW = "kept/"
-"""Key prefix of the stored rows that hold gossiped statements, one per tag."""
-
-REVOKED_ROW = "revoked/"
-"""Key prefix of the rows `revoked/OPERATOR/SERIAL/HOLDER`, one per entry of any revocation list."""
-
 NEIGHBOURS_MAX = 256
 """Maximum number of recent neighbours whose presence statements are kept on disk."""
 
 _OUTLAST_EXPIRY = (Presence, Revocations, TokenRevocation, SkyManifest)
 """The kinds of statement that are restored even if the clock says that they have expired."""
 
-_rows = msgspec.msgpack.Decoder(Record)
+
+def _decode_saved(value: bytes) -> StatementEntry:
+    return decode_entry(msgspec.msgpack.decode(value, type=Record))
 
 
-def restore_records(rows: tuple[tuple[str, bytes], ...]) -> tuple[Record, ...]:
-    """Decode the saved signed records from the rows loaded at startup, in no particular order."""
-    return tuple(_rows.decode(value) for key, value in rows if key.startswith(SAVED_ROW))
+SAVED_ROW = RowKind("kept/", _decode_saved, RowPolicy.SOFT_STATE)
+"""The stored rows that hold gossiped statements, one per tag."""
 
 
 def listed_rows(operator: NodeId, body: Revocations) -> list[tuple[str, bytes]]:
     """Return the rows that keep the entries of a revocation list after it has been replaced."""
-    prefix = REVOKED_ROW + operator
+    prefix = REVOKED_ROW.prefix + operator
     return [(f"{prefix}/{serial}/{holder}", b"1") for serial, holder in entries_of(body)]
 
 
@@ -60,6 +56,10 @@ def parse_revoked_key(rest: str) -> tuple[NodeId, RevokedSerial]:
     """Return the operator and the entry that follow `REVOKED_ROW` in a key, or raise ValueError."""
     operator, serial, holder = rest.rsplit("/", 2)
     return NodeId(operator), RevokedSerial(int(serial), int(holder))
+
+
+REVOKED_ROW = RowKind("revoked/", bytes, RowPolicy.FACT, parse_revoked_key)
+"""The rows `revoked/OPERATOR/SERIAL/HOLDER`, one per entry of any revocation list."""
 
 
 class SavedStatements:
@@ -85,9 +85,9 @@ class SavedStatements:
             The statements to use, which the caller must verify again, and the effects that delete
                 expired rows. Presences come first, because the other statements depend on them.
         """
-        self._listed = {key for key, _ in rows if key.startswith(REVOKED_ROW)}
+        self._listed = {key for key, _ in rows if key.startswith(REVOKED_ROW.prefix)}
         entries = []
-        for entry in map(decode_entry, restore_records(rows)):
+        for _, entry in SAVED_ROW.read(rows):
             body = entry.statement.body
             if isinstance(body, Presence):
                 self._neighbours[entry.tag] = None
@@ -107,7 +107,7 @@ class SavedStatements:
                 keys.difference_update(dict(listed_rows(statement.author, statement.body)))
         dropped: dict[NodeId, list[RevokedSerial]] = {}
         for key in sorted(keys):
-            operator, entry = parse_revoked_key(key.removeprefix(REVOKED_ROW))
+            operator, entry = parse_revoked_key(key.removeprefix(REVOKED_ROW.prefix))
             dropped.setdefault(operator, []).append(entry)
         return {operator: list_of(entries) for operator, entries in dropped.items()}
 
@@ -146,7 +146,7 @@ class SavedStatements:
     def evict_tombstones(self, tokens: RevokedTokens, now: Instant) -> list[Effect]:
         """Evict the surplus of surely expired tokens, and return the effects that delete them."""
         return [
-            Persist(f"{SAVED_ROW}{tag_of(operator, kind_of(revocation))}", None)
+            Persist(f"{SAVED_ROW.prefix}{tag_of(operator, kind_of(revocation))}", None)
             for operator, revocation in tokens.evict(self._steady.earliest(now))
         ]
 
@@ -186,7 +186,7 @@ class SavedStatements:
 
         Revocations stay on disk, and so do presences, whose addresses remain useful.
         """
-        return [Persist(f"{SAVED_ROW}{entry.tag}", None)] if self._is_deleted(entry) else []
+        return [Persist(f"{SAVED_ROW.prefix}{entry.tag}", None)] if self._is_deleted(entry) else []
 
     def _is_deleted(self, entry: StatementEntry) -> bool:
         """Return whether a statement may have a row that ends with it."""
@@ -200,7 +200,7 @@ class SavedStatements:
             return []
         oldest = next(iter(self._neighbours))
         del self._neighbours[oldest]
-        return [Persist(f"{SAVED_ROW}{oldest}", None)]
+        return [Persist(f"{SAVED_ROW.prefix}{oldest}", None)]
 
 
 def _usable_at(entry: StatementEntry) -> Instant:
@@ -213,4 +213,4 @@ def _needs_presence(entry: StatementEntry) -> bool:
 
 
 def _row(entry: StatementEntry) -> Persist:
-    return Persist(f"{SAVED_ROW}{entry.tag}", msgspec.msgpack.encode(entry.record))
+    return Persist(f"{SAVED_ROW.prefix}{entry.tag}", msgspec.msgpack.encode(entry.record))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry
+from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.core.trust.revoked_certificates import entries_of, is_covered
 from meshd.network.gossip.table import StatementTable
 from protocols.certificate import (
@@ -25,8 +26,8 @@ from protocols.sky import SKY_TTL_NS, SkyManifest
 from protocols.tag import tag_of
 from protocols.types import Instant, NodeId
 
-FIRST_MANIFEST_ROW = "first-manifest"
-"""Key of the stored row that holds `SkyManifests.first_at`."""
+FIRST_MANIFEST_ROW = RowKind("first-manifest", decode_time, RowPolicy.REWRITTEN)
+"""The stored row that holds `SkyManifests.first_at`."""
 
 
 class SkyManifests:
@@ -43,13 +44,17 @@ class SkyManifests:
         """
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
-        self.first_at = max((int(v) for k, v in rows if k == FIRST_MANIFEST_ROW), default=0)
+        self.first_at = FIRST_MANIFEST_ROW.read_one(rows) or 0
 
     def set_first_at(self, at: Instant) -> list[Effect]:
         """Set `first_at`, and return the effects that save it."""
         is_changed = at != self.first_at
         self.first_at = at
-        return [Persist(FIRST_MANIFEST_ROW, str(at).encode() if at else None)] if is_changed else []
+        return (
+            [Persist(FIRST_MANIFEST_ROW.prefix, str(at).encode() if at else None)]
+            if is_changed
+            else []
+        )
 
     def refusal(self, statement: Statement) -> str:
         """Return the error code for rejecting a manifest that `Trust` accepts, else "".

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from meshd.core import Effect, LetterArrived, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_count, decode_time, packed
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import SteadyClock
@@ -29,20 +30,15 @@ STREAMS_MAX = 1_024
 EPOCHS_MAX = 4
 """Maximum number of a sender's epochs for which one stream's position is tracked."""
 
-MAIL_ROW = "mail/"
-"""Key prefix of the stored rows that hold unread letters, by mailbox number."""
 
-EARLY_ROW = "mail-early/"
-"""Key prefix of the stored rows that hold letters waiting for earlier ones in their stream."""
+TAKEN_ROW = RowKind("mail-taken/", decode_time, RowPolicy.REWRITTEN)
+"""The stored tombstones of read letters. Each holds its own expiry time."""
 
-TAKEN_ROW = "mail-taken/"
-"""Key prefix of the stored tombstones of read letters. Each holds its own expiry time."""
+STREAM_ROW = RowKind("mail-stream/", decode_count, RowPolicy.REWRITTEN)
+"""The stored rows that hold the last released position of each stream."""
 
-STREAM_ROW = "mail-stream/"
-"""Key prefix of the stored rows that hold the last released position of each stream."""
-
-EPOCHS_ROW = "mail-epochs/"
-"""Key prefix of the stored rows that hold each stream's position in each of its recent epochs."""
+EPOCHS_ROW = RowKind("mail-epochs/", packed(dict[DiskEpoch, Count]), RowPolicy.REWRITTEN)
+"""The stored rows that hold each stream's position in each of its recent epochs."""
 
 LetterKey = tuple[NodeId, PacketId]
 """The identity of a received letter: its sender and its id."""
@@ -59,8 +55,12 @@ class StoredLetter(msgspec.Struct, frozen=True, array_like=True):
     arrived_at: Instant
 
 
-_rows = msgspec.msgpack.Decoder(StoredLetter)
-epochs_rows = msgspec.msgpack.Decoder(dict[DiskEpoch, Count])
+MAIL_ROW = RowKind("mail/", packed(StoredLetter), RowPolicy.REWRITTEN, lambda rest: int(rest, 16))
+"""The stored rows that hold unread letters, by mailbox number."""
+
+
+EARLY_ROW = RowKind("mail-early/", packed(StoredLetter), RowPolicy.REWRITTEN)
+"""The stored rows that hold letters waiting for earlier ones in their stream."""
 
 
 class MailboxUsage(NamedTuple):
@@ -140,20 +140,20 @@ class Mailbox:
 
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
         for key, value in rows:
-            if key.startswith(MAIL_ROW):
-                number = int(key[len(MAIL_ROW) :], 16)
-                self._enter(number, _rows.decode(value))
-            elif key.startswith(EARLY_ROW):
-                self._keep_early(_rows.decode(value))
-            elif key.startswith(TAKEN_ROW):
-                source, _, letter = key[len(TAKEN_ROW) :].partition("/")
-                self._remember((NodeId(source), PacketId(letter)), int(value))
-            elif key.startswith(STREAM_ROW):
-                source, _, stream = key[len(STREAM_ROW) :].partition("/")
-                self._last_read[NodeId(source), stream] = int(value)
-            elif key.startswith(EPOCHS_ROW):
-                source, _, stream = key[len(EPOCHS_ROW) :].partition("/")
-                self._epochs[NodeId(source), stream] = epochs_rows.decode(value)
+            if key.startswith(MAIL_ROW.prefix):
+                number = int(key[len(MAIL_ROW.prefix) :], 16)
+                self._enter(number, MAIL_ROW.decode(value))
+            elif key.startswith(EARLY_ROW.prefix):
+                self._keep_early(EARLY_ROW.decode(value))
+            elif key.startswith(TAKEN_ROW.prefix):
+                source, _, letter = key[len(TAKEN_ROW.prefix) :].partition("/")
+                self._remember((NodeId(source), PacketId(letter)), TAKEN_ROW.decode(value))
+            elif key.startswith(STREAM_ROW.prefix):
+                source, _, stream = key[len(STREAM_ROW.prefix) :].partition("/")
+                self._last_read[NodeId(source), stream] = STREAM_ROW.decode(value)
+            elif key.startswith(EPOCHS_ROW.prefix):
+                source, _, stream = key[len(EPOCHS_ROW.prefix) :].partition("/")
+                self._epochs[NodeId(source), stream] = EPOCHS_ROW.decode(value)
                 self._last_read.setdefault((NodeId(source), stream), 0)
         self._last_number = max(self._unread, default=0)
 
@@ -295,18 +295,23 @@ class Mailbox:
         effects = self._admit(stored)
         self._last_read[stream] = letter.number
         self._last_read.move_to_end(stream)
-        effects.append(Persist(_stream_key(STREAM_ROW, stream), str(letter.number).encode()))
+        effects.append(Persist(_stream_key(STREAM_ROW.prefix, stream), str(letter.number).encode()))
         if letter.epoch:
             epochs = self._epochs.setdefault(stream, {})
             epochs.pop(letter.epoch, None)
             epochs[letter.epoch] = letter.number
             if len(epochs) > EPOCHS_MAX:
                 del epochs[next(iter(epochs))]
-            effects.append(Persist(_stream_key(EPOCHS_ROW, stream), msgspec.msgpack.encode(epochs)))
+            effects.append(
+                Persist(_stream_key(EPOCHS_ROW.prefix, stream), msgspec.msgpack.encode(epochs))
+            )
         while len(self._last_read) > STREAMS_MAX:
             oldest, _ = self._last_read.popitem(last=False)
             self._epochs.pop(oldest, None)
-            effects += [Persist(_stream_key(row, oldest), None) for row in (STREAM_ROW, EPOCHS_ROW)]
+            effects += [
+                Persist(_stream_key(row, oldest), None)
+                for row in (STREAM_ROW.prefix, EPOCHS_ROW.prefix)
+            ]
         return effects
 
     # --- one letter -------------------------------------------------------------------------------
@@ -372,11 +377,11 @@ def _merged(held: StoredLetter, copy: StoredLetter) -> StoredLetter:
 
 
 def _mail_key(number: int) -> str:
-    return f"{MAIL_ROW}{number:012x}"
+    return f"{MAIL_ROW.prefix}{number:012x}"
 
 
 def _early_key(stored: StoredLetter) -> str:
-    return f"{EARLY_ROW}{stored.source}/{stored.letter.stream}/{stored.letter.number}"
+    return f"{EARLY_ROW.prefix}{stored.source}/{stored.letter.stream}/{stored.letter.number}"
 
 
 def _stream_key(prefix: str, stream: Stream) -> str:
@@ -384,4 +389,4 @@ def _stream_key(prefix: str, stream: Stream) -> str:
 
 
 def _taken_key(key: LetterKey) -> str:
-    return f"{TAKEN_ROW}{key[0]}/{key[1]}"
+    return f"{TAKEN_ROW.prefix}{key[0]}/{key[1]}"

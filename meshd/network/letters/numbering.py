@@ -11,21 +11,24 @@ from __future__ import annotations
 
 from random import Random
 
+from msgspec import json
+
 from meshd.core import Effect, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_count
 from meshd.routing.steady_clock import SteadyClock
-from protocols.letter import DISK_EPOCH_LIMIT
+from protocols.letter import DISK_EPOCH_LIMIT, DiskEpoch
 from protocols.types import MILLISECOND, Instant
 
-EPOCH_ROW = "letter-epoch"
-"""Key of the stored row that holds this disk's epoch, from its first letter in a stream on."""
+EPOCH_ROW = RowKind("letter-epoch", json.Decoder(DiskEpoch).decode, RowPolicy.REWRITTEN)
+"""The stored row that holds this disk's epoch, from its first letter in a stream on."""
 
-COUNT_ROW = "letter-count"
-"""Key of the stored row that holds the highest reserved sequence number for stream letters."""
+COUNT_ROW = RowKind("letter-count", decode_count, RowPolicy.REWRITTEN)
+"""The stored row that holds the highest reserved sequence number for stream letters."""
 
-RESTORED_COUNT_ROW = "letter-count-restored"
-"""Key of the stored row that holds the count of a restored backup, until the clock exceeds it."""
+RESTORED_COUNT_ROW = RowKind("letter-count-restored", decode_count, RowPolicy.REWRITTEN)
+"""The stored row that holds the count of a restored backup, until the clock exceeds it."""
 
-NUMBERING_ROWS = (EPOCH_ROW, COUNT_ROW, RESTORED_COUNT_ROW)
+NUMBERING_ROWS = (EPOCH_ROW.prefix, COUNT_ROW.prefix, RESTORED_COUNT_ROW.prefix)
 """The keys of all rows that `StreamNumbering` stores."""
 
 COUNT_BLOCK = 100
@@ -58,9 +61,9 @@ class StreamNumbering:
 
     def restore(self, rows: dict[str, bytes], now: Instant) -> None:
         """Continue from the stored `NUMBERING_ROWS`, or from the clock if that is further."""
-        self.epoch = int(rows.get(EPOCH_ROW, 0))
-        self.count = int(rows.get(COUNT_ROW, 0))
-        self._restored_count = int(rows.get(RESTORED_COUNT_ROW, 0))
+        self.epoch = EPOCH_ROW.read_one(rows.items()) or 0
+        self.count = COUNT_ROW.read_one(rows.items()) or 0
+        self._restored_count = RESTORED_COUNT_ROW.read_one(rows.items()) or 0
         self._catch_up(now)
 
     def may_repeat(self, now: Instant) -> bool:
@@ -72,17 +75,17 @@ class StreamNumbering:
         rows: list[Effect] = []
         if not self.epoch:
             self.epoch = self._rng.randrange(1, DISK_EPOCH_LIMIT)
-            rows.append(Persist(EPOCH_ROW, str(self.epoch).encode()))
+            rows.append(Persist(EPOCH_ROW.prefix, str(self.epoch).encode()))
         if self._restored_count and not self.may_repeat(now):
             self._restored_count = 0
             self._catch_up(now)
-            rows.append(Persist(RESTORED_COUNT_ROW, None))
+            rows.append(Persist(RESTORED_COUNT_ROW.prefix, None))
         if self._steady.ahead_ns != self._ahead_ns and not self._steady.unconfirmed_ns:
             self._catch_up(now)  # The node started with a wrong date, which has been corrected.
         self.count += 1
         if self.count > self._reserved:
             self._reserved = self.count + COUNT_BLOCK - 1
-            rows.append(Persist(COUNT_ROW, str(self._reserved).encode()))
+            rows.append(Persist(COUNT_ROW.prefix, str(self._reserved).encode()))
         return rows
 
     def retire(self, epoch: int) -> list[Effect]:
@@ -90,7 +93,7 @@ class StreamNumbering:
         if epoch != self.epoch:
             return []
         self.epoch = 0
-        return [Persist(EPOCH_ROW, None)]
+        return [Persist(EPOCH_ROW.prefix, None)]
 
     def _catch_up(self, now: Instant) -> None:
         self.count = max(self.count, _clock_count(now))

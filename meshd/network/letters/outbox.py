@@ -21,6 +21,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
 )
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.network.letters.numbering import NUMBERING_ROWS, StreamNumbering
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.earliest_arrival import transmission_ns
@@ -64,8 +65,6 @@ It gives gossip time to tell the receiver about the return route for the receipt
 LETTER_OVERHEAD_BYTES = PACKET_OVERHEAD_BYTES + 120
 """Typical size of an empty letter or of a receipt on a link, with its acknowledgement."""
 
-LETTER_ROW = "letter/"
-"""Key prefix of the stored rows that hold outgoing letters until they are delivered or expire."""
 
 PACKET_NONCE_BITS = 24
 """Random bits in the ids of packets on `LETTER_PORT`. A collision costs one retransmission."""
@@ -82,7 +81,8 @@ class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
     """How far mission time was ahead of the steady clock when the letter was posted."""
 
 
-_rows = msgspec.msgpack.Decoder(PostedLetter)
+LETTER_ROW = RowKind("letter/", packed(PostedLetter), RowPolicy.REWRITTEN)
+"""The stored rows that hold outgoing letters until they are delivered or expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,8 +162,8 @@ class LetterOutbox:
     def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
         numbering: dict[str, bytes] = {}
         for key, value in rows:
-            if key.startswith(LETTER_ROW):
-                posted = _rows.decode(value)
+            if key.startswith(LETTER_ROW.prefix):
+                posted = LETTER_ROW.decode(value)
                 self._sending[posted.letter.id] = LetterInTransit(posted, None, now)
                 self._quotas.add(posted.destination, posted.letter)
             elif key in NUMBERING_ROWS:
@@ -186,7 +186,7 @@ class LetterOutbox:
             rows += numbering.advance(now)
             letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
         posted = PostedLetter(event.destination, letter, self._router.steady.ahead_ns)
-        rows.append(Persist(LETTER_ROW + letter.id, msgspec.msgpack.encode(posted)))
+        rows.append(Persist(LETTER_ROW.prefix + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
         self._quotas.add(event.destination, letter)
         return [*rows, LetterKept(letter.id), *self._send(self._sending[letter.id], now)]
@@ -388,7 +388,7 @@ class LetterOutbox:
         if len(self._settled) > SETTLED_MAX:
             self._settled.popitem(last=False)
         settled = LetterSettled(letter.id, sending.posted.destination, code)
-        return [Persist(LETTER_ROW + letter.id, None), settled]
+        return [Persist(LETTER_ROW.prefix + letter.id, None), settled]
 
     def _forget_packet(self, sending: LetterInTransit) -> None:
         if sending.packet is not None:

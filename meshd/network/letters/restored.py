@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-import msgspec
-
 from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, StoredLetter
 from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW, RESTORED_COUNT_ROW
 from protocols.errors import UNREADABLE
@@ -20,13 +18,13 @@ def after_restore(rows: Mapping[str, bytes]) -> tuple[dict[str, bytes | None], l
     Every letter in the mailbox may have been read since the backup was taken.
     """
     changes: dict[str, bytes | None] = {}
-    if EPOCH_ROW in rows:
-        changes[EPOCH_ROW] = None
-    if COUNT_ROW in rows:
-        changes[RESTORED_COUNT_ROW] = rows[COUNT_ROW]
+    if EPOCH_ROW.prefix in rows:
+        changes[EPOCH_ROW.prefix] = None
+    if COUNT_ROW.prefix in rows:
+        changes[RESTORED_COUNT_ROW.prefix] = rows[COUNT_ROW.prefix]
     letters: list[StoredLetter] = []
-    for prefix in (MAIL_ROW, EARLY_ROW):
+    for prefix in (MAIL_ROW.prefix, EARLY_ROW.prefix):
         for key in sorted(key for key in rows if key.startswith(prefix)):
             with suppress(*UNREADABLE):  # The node sets such a row aside when it starts.
-                letters.append(msgspec.msgpack.decode(rows[key], type=StoredLetter))
+                letters.append(MAIL_ROW.decode(rows[key]))
     return changes, letters

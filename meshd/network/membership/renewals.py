@@ -33,6 +33,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.trust.certificates import is_same_grant, renews
 from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
 from meshd.network.courier import Courier
@@ -46,9 +47,6 @@ from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
 from protocols.renewal import RENEWAL_PORT, Renewal, RenewalAnswer, RenewalMessage
 from protocols.types import HOUR, SECOND, Instant, NodeId, PacketId
-
-RENEWAL_ROW = "renewal/"
-"""Prefix of the storage key of a `RenewalRow`. The id of its node follows it."""
 
 RENEWALS_MAX = 16_384
 """Maximum number of nodes for which one node holds renewals that have not expired."""
@@ -83,6 +81,10 @@ def read_renewal_row(value: bytes) -> HeldRenewal:
     """Decode a stored renewal. This raises one of `UNREADABLE` if the row is invalid."""
     row = msgpack.decode(value, type=RenewalRow)
     return HeldRenewal(row, decode_certificate(row.certificate))
+
+
+RENEWAL_ROW = RowKind("renewal/", read_renewal_row, RowPolicy.REPEATED)
+"""A `RenewalRow`. The id of its node follows the prefix."""
 
 
 class CertificateRenewals:
@@ -144,8 +146,8 @@ class CertificateRenewals:
                 return self._on_offer_in_refusal(sealed, now)
             case Started(rows=rows):
                 for key, value in rows:
-                    if key.startswith(RENEWAL_ROW):
-                        self._enter(read_renewal_row(value), now)
+                    if key.startswith(RENEWAL_ROW.prefix):
+                        self._enter(RENEWAL_ROW.decode(value), now)
             case TimerFired():
                 return self._wake(now)
         return []
@@ -256,7 +258,7 @@ class CertificateRenewals:
         for node in expired:
             del self.held[node], self._trust.renewals[node]
             self.retries.remove(node)
-        return [Persist(RENEWAL_ROW + node, None) for node in expired]
+        return [Persist(RENEWAL_ROW.prefix + node, None) for node in expired]
 
     # --- this node's own certificate --------------------------------------------------------------
 
@@ -298,7 +300,7 @@ class CertificateRenewals:
 
     def _store(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
         """Write this node's certificate. A packet that follows the write waits for its commit."""
-        effects: list[Effect] = [Persist(CERTIFICATE_ROW, msgpack.encode(sealed))]
+        effects: list[Effect] = [Persist(CERTIFICATE_ROW.prefix, msgpack.encode(sealed))]
         if sealed != self._trust.policy.certificate:
             self._uncommitted = sealed
             self._barrier = self._courier.ids.next(now)
@@ -321,4 +323,4 @@ class CertificateRenewals:
 
 
 def _persist(held: HeldRenewal) -> Persist:
-    return Persist(RENEWAL_ROW + held.certificate.node, msgpack.encode(held.row))
+    return Persist(RENEWAL_ROW.prefix + held.certificate.node, msgpack.encode(held.row))

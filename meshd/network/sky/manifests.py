@@ -9,6 +9,7 @@ from functools import cached_property
 
 import msgspec
 
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.trust.trust import SkyAuthority
 from protocols.bounds import Nanoseconds
 from protocols.sky import HeldManifest, SkyManifest
@@ -21,11 +22,8 @@ AUTHORS_MAX = 64
 SKY_BYTES_MAX = 512 << 20
 """Maximum total size of the versions that count, for each operator or in an open mesh."""
 
-ADOPTED_ROW = "sky/"
-"""Key prefix of the stored rows that hold the manifest in use of each author."""
-
-adopted_rows = msgspec.msgpack.Decoder(tuple[SkyManifest, Nanoseconds])
-"""The decoder of such a row, which consists of the manifest and the time of its statement."""
+ADOPTED_ROW = RowKind("sky/", packed(tuple[SkyManifest, Nanoseconds]), RowPolicy.SOFT_STATE)
+"""The stored rows that hold the manifest in use of each author."""
 
 
 @dataclass(frozen=True)

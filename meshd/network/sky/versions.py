@@ -33,7 +33,6 @@ from meshd.network.sky.manifests import (
     AUTHORS_MAX,
     SKY_BYTES_MAX,
     AcceptedManifest,
-    adopted_rows,
     beyond_bounds,
 )
 from meshd.network.sky.sources import NOTHING_HELD, Holders, SkyDownload
@@ -211,10 +210,10 @@ class SkyVersions:
         self._is_started = True
         effects: list[Effect] = []
         for key, value in started.rows:
-            if key.startswith(ADOPTED_ROW):
-                author = NodeId(key.removeprefix(ADOPTED_ROW))
+            if key.startswith(ADOPTED_ROW.prefix):
+                author = NodeId(key.removeprefix(ADOPTED_ROW.prefix))
                 try:
-                    self._adopted[author] = self._accepted(author, *adopted_rows.decode(value))
+                    self._adopted[author] = self._accepted(author, *ADOPTED_ROW.decode(value))
                 except ProtocolError as error:
                     effects += [Persist(key, None), _dropped(author, error.code)]
         self._newest = self._adopted | self._newest
@@ -266,7 +265,7 @@ class SkyVersions:
             adopted = self._adopted.get(author)
             if adopted is not None and (code or self._refusal(adopted)):
                 del self._adopted[author]
-                effects.append(Persist(ADOPTED_ROW + author, None))
+                effects.append(Persist(ADOPTED_ROW.prefix + author, None))
         return effects
 
     def _refusal(self, accepted: AcceptedManifest) -> str:
@@ -286,7 +285,7 @@ class SkyVersions:
             if author not in self._refused:
                 effects.append(Note("sky-versions-full", {"author": author, "max": limit}))
             if self._adopted.pop(author, None):
-                effects.append(Persist(ADOPTED_ROW + author, None))
+                effects.append(Persist(ADOPTED_ROW.prefix + author, None))
         self._refused = refused
         return [*effects, *self._update(now), *self._renew_certificate(now)]
 
@@ -424,7 +423,7 @@ def _versions_of(accepted: AcceptedManifest) -> list[HeldVersion]:
 
 
 def _row(accepted: AcceptedManifest) -> Persist:
-    return Persist(ADOPTED_ROW + accepted.author, accepted.row)
+    return Persist(ADOPTED_ROW.prefix + accepted.author, accepted.row)
 
 
 def _dropped(author: NodeId, code: str) -> Note:

@@ -8,15 +8,13 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.trust.trust import Trust
 from meshd.node.health.own_problems import clipped, date_of
 from meshd.routing.steady_clock import SteadyClock
 from protocols.certificate import Certificate
 from protocols.health import HEALTH_TTL_NS, HealthReport, ReportedProblem
 from protocols.types import HOUR, Instant, NodeId
-
-DOSSIER_ROW = "health/"
-"""Key prefix of the stored rows that hold a `Dossier`. The id of its node follows."""
 
 DOSSIERS_MAX = 65_536
 """Maximum number of other nodes whose problems a node keeps. The least recent is dropped."""
@@ -68,7 +66,9 @@ class Dossier(msgspec.Struct, frozen=True, array_like=True):
     """The node's certificate, by which a revocation is recognised after its presence has gone."""
 
 
-dossier_rows = msgspec.msgpack.Decoder(Dossier)
+DOSSIER_ROW = RowKind("health/", packed(Dossier), RowPolicy.SOFT_STATE)
+"""The stored rows that hold a `Dossier`. The id of its node follows."""
+
 
 _EMPTY = Dossier()
 """The dossier of a node without known problems, which is never kept."""
@@ -143,9 +143,9 @@ class Dossiers:
 
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
         for key, value in rows:
-            if key.startswith(DOSSIER_ROW):
-                node = NodeId(key.removeprefix(DOSSIER_ROW))
-                self._put(node, dossier_rows.decode(value))
+            if key.startswith(DOSSIER_ROW.prefix):
+                node = NodeId(key.removeprefix(DOSSIER_ROW.prefix))
+                self._put(node, DOSSIER_ROW.decode(value))
                 self._stored.add(node)
                 self.unsaved.pop(node, None)
 
@@ -222,10 +222,12 @@ class Dossiers:
         for node in self.unsaved:
             if is_kept and node in self._all:
                 self._stored.add(node)
-                effects.append(Persist(DOSSIER_ROW + node, msgspec.msgpack.encode(self._all[node])))
+                effects.append(
+                    Persist(DOSSIER_ROW.prefix + node, msgspec.msgpack.encode(self._all[node]))
+                )
             elif node in self._stored:
                 self._stored.remove(node)
-                effects.append(Persist(DOSSIER_ROW + node, None))
+                effects.append(Persist(DOSSIER_ROW.prefix + node, None))
         self.unsaved = {}
         return effects
 

@@ -8,13 +8,11 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX, Code, Count
 from protocols.health import DETAIL_BYTES_MAX, HEALTH_TTL_NS, ReportedProblem
 from protocols.types import HOUR, MINUTE, Instant
-
-PROBLEMS_ROW = "problems"
-"""Key of the stored row that holds the `ProblemsRow`."""
 
 INCIDENT_NS = 7 * 24 * HOUR
 """Time for which a one-off event stays in the reports, counted from the first that includes it."""
@@ -50,7 +48,8 @@ class ProblemsRow(msgspec.Struct, frozen=True, array_like=True):
     """The time until which another node may still show a problem that this one has reported."""
 
 
-problem_rows = msgspec.msgpack.Decoder(ProblemsRow)
+PROBLEMS_ROW = RowKind("problems", packed(ProblemsRow), RowPolicy.SOFT_STATE)
+"""The stored row that holds the `ProblemsRow`."""
 
 
 class OwnProblems:
@@ -104,8 +103,8 @@ class OwnProblems:
     def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
         """Load the incidents. A condition holds again only once its source has found it again."""
         for key, value in rows:
-            if key == PROBLEMS_ROW:
-                self._saved = problem_rows.decode(value)
+            if key == PROBLEMS_ROW.prefix:
+                self._saved = PROBLEMS_ROW.decode(value)
         self._incidents = dict(self._saved.incidents)
         self._shown_until = self._saved.shown_until
         self._before_restart = dict(self._saved.since)
@@ -161,7 +160,7 @@ class OwnProblems:
         if row == self._saved:
             return []
         self._saved = row
-        return [Persist(PROBLEMS_ROW, msgspec.msgpack.encode(row))]
+        return [Persist(PROBLEMS_ROW.prefix, msgspec.msgpack.encode(row))]
 
 
 def date_of(steady: SteadyClock, stamp: Instant) -> Instant:

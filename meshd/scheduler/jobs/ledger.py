@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ReportJob, Started
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.orbits.sky.cities import CITIES
 from meshd.orbits.sky.regions import RADIUS_KM, SUNLIT, kind_of
 from meshd.scheduler.jobs.attempts import attempt_number
@@ -35,16 +36,16 @@ from protocols.types import Duration, Instant, JobId
 LEDGER_ENTRIES_MAX = 50_000
 """Maximum number of ended jobs in the usage ledger. The entry that ended first is dropped first."""
 
-LEDGER_ROW = "usage/"
-"""Prefix of the storage keys of all rows of the ledger."""
+LEDGER_ROW = RowKind("usage/", bytes, RowPolicy.FACT)
+"""All rows of the ledger."""
 
-_HEAD_ROW = LEDGER_ROW + "head"
+_HEAD_ROW = LEDGER_ROW.prefix + "head"
 """Storage key of the `LedgerHead`."""
 
-_ENTRY_ROW = LEDGER_ROW + "entry/"
+_ENTRY_ROW = LEDGER_ROW.prefix + "entry/"
 """Prefix of the storage key of a `LedgerEntry`. The entry's number follows it."""
 
-_COUNTED_ROW = LEDGER_ROW + "counted/"
+_COUNTED_ROW = LEDGER_ROW.prefix + "counted/"
 """Prefix of the rows with the fingerprints of what has been counted for a running job.
 
 The entry's number and the row's number follow it. Each commit adds one row, which keeps the cost of
@@ -210,7 +211,7 @@ class UsageLedger:
         """Load the ledger from the rows of the store, and return the rows that are the node's."""
         self.head = LedgerHead(now)
         accounts: dict[int, _Account] = {}
-        own = {key: value for key, value in rows if key.startswith(LEDGER_ROW)}
+        own = {key: value for key, value in rows if key.startswith(LEDGER_ROW.prefix)}
         for key in sorted(own, key=lambda key: (key.startswith(_COUNTED_ROW), key)):
             try:
                 self._restore_row(key, own[key], accounts)
@@ -254,7 +255,7 @@ class UsageLedger:
         for effect in effects if self._accounts else ():
             if isinstance(effect, ReportJob) and effect.job in self._accounts:
                 self._on_report(self._accounts[effect.job], effect)
-            elif isinstance(effect, Persist) and effect.key.startswith(GUARD_ROW):
+            elif isinstance(effect, Persist) and effect.key.startswith(GUARD_ROW.prefix):
                 self._on_replicated(effect)
         if self._writes or (self._changed and any(isinstance(each, Persist) for each in effects)):
             return self._take_writes()
@@ -263,8 +264,8 @@ class UsageLedger:
     def _open(self, effects: list[Effect], submitter: Submitter) -> None:
         """Start an entry for the job whose row is among `effects`. A refused job has no row."""
         keys = (each.key for each in effects if isinstance(each, Persist) and each.value)
-        key = next((key for key in keys if key.startswith(JOB_ROW)), None)
-        view = self._scheduler.find(JobId(key.removeprefix(JOB_ROW))) if key else None
+        key = next((key for key in keys if key.startswith(JOB_ROW.prefix)), None)
+        view = self._scheduler.find(JobId(key.removeprefix(JOB_ROW.prefix))) if key else None
         if view is None:
             return
         if view.job in self._accounts:  # The node has forgotten an earlier job with this id.
@@ -285,7 +286,7 @@ class UsageLedger:
 
     def _on_replicated(self, row: Persist) -> None:
         """Follow a job that another node has taken over, through the rows of its Raft group."""
-        name, _, key = row.key.removeprefix(GUARD_ROW).partition("/")
+        name, _, key = row.key.removeprefix(GUARD_ROW.prefix).partition("/")
         job = JobId(name)
         account = self._accounts.get(job)
         if account is None or job in self._scheduler.coordinator.names():

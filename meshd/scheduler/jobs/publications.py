@@ -53,13 +53,11 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.jobs.unsettled import (
-    PUBLICATION_ROW,
     OutputPage,
     RunFiles,
     UnsettledOutputs,
     UnsettledPublications,
     owner_key,
-    publication_rows,
 )
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols import abilities
@@ -86,8 +84,6 @@ from protocols.job import AskKept, OutputsPublished, ShardsKept
 from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
 from protocols.types import HOUR, MINUTE, Cid, Instant, JobId, NodeId
-
-__all__ = ["PUBLICATION_ROW", "Publications", "publication_rows"]
 
 DOUBT_NS = 24 * HOUR
 """Time after a job's deadline at which files are kept, if no guardian has said whose they are."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from dataclasses import replace as copy_with
 
-from msgspec import json, msgpack
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
@@ -44,7 +44,7 @@ from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
-from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown, inquiry_rows
+from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
 from meshd.scheduler.placement.constraints import operator_of
@@ -171,11 +171,11 @@ class JobRecovery:
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for key, value in rows:
-            if key == RESTORED_ROW:
-                self.restored_at = json.decode(value, type=Instant)
-            elif key.startswith(INQUIRY_ROW):
-                job = JobId(key.removeprefix(INQUIRY_ROW))
-                self._inquiries[job] = _Inquiry(job, dict.fromkeys(inquiry_rows.decode(value)))
+            if key == RESTORED_ROW.prefix:
+                self.restored_at = RESTORED_ROW.decode(value)
+            elif key.startswith(INQUIRY_ROW.prefix):
+                job = JobId(key.removeprefix(INQUIRY_ROW.prefix))
+                self._inquiries[job] = _Inquiry(job, dict.fromkeys(INQUIRY_ROW.decode(value)))
         self._sought = tuple(sorted(self._inquiries))
         if not self._sought:
             return []
@@ -296,7 +296,9 @@ class JobRecovery:
         inquiry.add_sources([source])
         effects += self._review(inquiry, now)
         if found.ends_at and self._awaited(inquiry) == found.attempt:
-            effects.append(Persist(INQUIRY_ROW + inquiry.job, msgpack.encode([*inquiry.sources])))
+            effects.append(
+                Persist(INQUIRY_ROW.prefix + inquiry.job, msgpack.encode([*inquiry.sources]))
+            )
             effects.append(self._courier.send(source, self._next_page(inquiry, found.attempt), now))
         return effects
 
@@ -413,7 +415,7 @@ class JobRecovery:
         if view is None or view.row.status is JobStatus.COMPLETED or self._is_search_over(now):
             del self._inquiries[inquiry.job]
             self.polls.remove(inquiry.job)
-            effects.append(Persist(INQUIRY_ROW + inquiry.job, None))
+            effects.append(Persist(INQUIRY_ROW.prefix + inquiry.job, None))
             for attempt in filter(self._is_unknown, attempt_ids(inquiry.job)):
                 effects += self._forget(attempt)
         return effects

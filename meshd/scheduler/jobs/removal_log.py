@@ -9,13 +9,11 @@ from typing import NamedTuple
 import msgspec
 
 from meshd.core import Effect, Note, Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.jobs.identity import identities_among
 from protocols.bounds import Count
 from protocols.job import Requester
 from protocols.types import Instant, JobId, NodeId
-
-REMOVER_ROW = "remover/"
-"""Key prefix of the row that says who has removed a job. The job's identity follows."""
 
 REMOVERS_MAX = 1_024
 """Number of removed jobs for which a node remembers who has removed them."""
@@ -39,8 +37,8 @@ class RemoverRow(msgspec.Struct, frozen=True, array_like=True):
     attempts: dict[JobId, RemovedAttempt] = {}
 
 
-remover_rows = msgspec.msgpack.Decoder(RemoverRow)
-"""The decoder of a stored removal."""
+REMOVER_ROW = RowKind("remover/", packed(RemoverRow), RowPolicy.FACT)
+"""The row that says who has removed a job. The job's identity follows."""
 
 
 class RemovalLog:
@@ -59,10 +57,10 @@ class RemovalLog:
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> list[tuple[JobId, RemovedAttempt]]:
         """Load the stored removals, and return the tombstones of their attempts, oldest first."""
         attempts: list[tuple[JobId, RemovedAttempt]] = []
-        own = {key: remover_rows.decode(v) for key, v in rows if key.startswith(REMOVER_ROW)}
+        own = {key: REMOVER_ROW.decode(v) for key, v in rows if key.startswith(REMOVER_ROW.prefix)}
         for key, row in sorted(own.items(), key=lambda item: item[1].number):
             self._number = row.number
-            self.by_job[JobId(key.removeprefix(REMOVER_ROW))] = row.by
+            self.by_job[JobId(key.removeprefix(REMOVER_ROW.prefix))] = row.by
             attempts += row.attempts.items()
         return attempts
 
@@ -72,7 +70,7 @@ class RemovalLog:
         self.by_job[job] = by
         self.by_job.move_to_end(job)
         row = msgspec.msgpack.encode(RemoverRow(self._number, by, attempts))
-        effects: list[Effect] = [Persist(REMOVER_ROW + job, row)]
+        effects: list[Effect] = [Persist(REMOVER_ROW.prefix + job, row)]
         if len(self.by_job) > REMOVERS_MAX:
-            effects.append(Persist(REMOVER_ROW + self.by_job.popitem(last=False)[0], None))
+            effects.append(Persist(REMOVER_ROW.prefix + self.by_job.popitem(last=False)[0], None))
         return [*effects, Note("job-removed", {"job": job, **by.log_fields})]

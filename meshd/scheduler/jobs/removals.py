@@ -19,6 +19,7 @@ import msgspec
 
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FilesWanted, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.routing.router import Router
@@ -39,11 +40,11 @@ from protocols.job import REMOVED_AT_ONCE_MAX, JobMessage, JobsRemoved, RemoveJo
 from protocols.packet_labels import PacketLabel
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
-REMOVAL_ROW = "removal/"
-"""Key prefix of an unacknowledged removal. The job and the node follow, and its value is a time."""
+REMOVAL_ROW = RowKind("removal/", decode_time, RowPolicy.REPEATED)
+"""An unacknowledged removal. The job and the node follow, and its value is a time."""
 
-OUTPUT_REMOVAL_ROW = "output-removal/"
-"""Key prefix of an unacknowledged removal of outputs. Their folder and the node follow."""
+OUTPUT_REMOVAL_ROW = RowKind("output-removal/", decode_time, RowPolicy.REPEATED)
+"""An unacknowledged removal of outputs. Their folder and the node follow."""
 
 REMOVALS_MAX = 16_384
 """Maximum number of unacknowledged removals for one node. The oldest is given up first."""
@@ -201,10 +202,14 @@ class JobRemovals:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
         self._recent.update(self.log.restore(rows)[-RECENT_MAX:])
-        own = (row for row in rows if row[0].startswith((REMOVAL_ROW, OUTPUT_REMOVAL_ROW)))
-        for at, key in sorted((msgspec.json.decode(value, type=int), key) for key, value in own):
+        own = (
+            row
+            for row in rows
+            if row[0].startswith((REMOVAL_ROW.prefix, OUTPUT_REMOVAL_ROW.prefix))
+        )
+        for at, key in sorted((REMOVAL_ROW.decode(value), key) for key, value in own):
             job, _, node = key.partition("/")[2].rpartition("/")
-            subject = JobId(job) if key.startswith(REMOVAL_ROW) else OutputsIn(job)
+            subject = JobId(job) if key.startswith(REMOVAL_ROW.prefix) else OutputsIn(job)
             self._pending.setdefault(NodeId(node), {})[subject] = at
             self.retries.add(NodeId(node), now + REMOVAL_BACKOFF.first_ns)
 
@@ -423,5 +428,5 @@ class JobRemovals:
 
 def _key(job: Removable, node: NodeId) -> str:
     if isinstance(job, OutputsIn):
-        return f"{OUTPUT_REMOVAL_ROW}{job.folder}/{node}"
-    return f"{REMOVAL_ROW}{job}/{node}"
+        return f"{OUTPUT_REMOVAL_ROW.prefix}{job.folder}/{node}"
+    return f"{REMOVAL_ROW.prefix}{job}/{node}"

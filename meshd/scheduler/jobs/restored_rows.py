@@ -15,13 +15,14 @@ from dataclasses import dataclass, field
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.core.rows import RowKind, RowPolicy, decode_time, packed
 from meshd.scheduler.jobs.attempts import RETRYABLE
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import service_of
 from meshd.scheduler.jobs.job_ids import is_child, is_task
 from meshd.scheduler.jobs.replicated_rows import job_row_from, shards_of
-from meshd.scheduler.jobs.services import SERVICE_ROW, service_rows
+from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESTORED,
@@ -31,9 +32,7 @@ from meshd.scheduler.jobs.states import (
     JobStatus,
     Phase,
     ShardRow,
-    decode_job_row,
     encode_job_row,
-    shard_rows,
 )
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
@@ -41,17 +40,15 @@ from protocols.appended import shortened
 from protocols.bounds import Node_
 from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
-RESTORED_ROW = "restored"
-"""Key of the stored row that holds the time of the node's latest declared restore."""
+RESTORED_ROW = RowKind("restored", decode_time, RowPolicy.REWRITTEN)
+"""The stored row that holds the time of the node's latest declared restore."""
 
-INQUIRY_ROW = "restored-job/"
-"""Key prefix of the row that lists nodes to ask about a job. Its first attempt's id follows."""
+INQUIRY_ROW = RowKind("restored-job/", packed(tuple[Node_, ...]), RowPolicy.REWRITTEN)
+"""The row that lists nodes to ask about a job. Its first attempt's id follows."""
 
 SKIPPED_TURNS = 100_000
 """Least number of turn ids that a restored service skips. It skips fewer than twice as many."""
 
-inquiry_rows = msgpack.Decoder(tuple[Node_, ...])
-"""The decoder of the rows under `INQUIRY_ROW`."""
 
 Changes = dict[str, bytes | None]
 """The new value of each changed row, or None for a row that is deleted."""
@@ -87,21 +84,25 @@ def restore_jobs(
         row = job.led or (job_row_from(job.record) if job.record else None)
         has_ended = job.led is not None and job.led.status not in _OPEN
         if not job.has_final_record:
-            changes |= {key: None for key in job.keys if key.startswith(GUARD_ROW) or not has_ended}
+            changes |= {
+                key: None for key in job.keys if key.startswith(GUARD_ROW.prefix) or not has_ended
+            }
         if row is None or not (job.led or row.home == me):
             continue
         is_open = not (has_ended or job.has_final_record)
         service = service_of(name, row.spec)
-        if is_child(name) or (service is not None and SERVICE_ROW + service in rows):
-            results = (f"{RESULT_ROW}{name}/{shard}" for shard in range(len(row.spec.shards)))
+        if is_child(name) or (service is not None and SERVICE_ROW.prefix + service in rows):
+            results = (
+                f"{RESULT_ROW.prefix}{name}/{shard}" for shard in range(len(row.spec.shards))
+            )
             changes |= {key: None for key in results if is_open and key in rows}
             continue
         if is_open:
             changes |= _unknown_job(name, row, _committed_shards(name, job, row, rows), now)
             unfinished.append(name)
         if is_open or row.status in RETRYABLE:  # It may have been retried since.
-            key = INQUIRY_ROW + (row.retry_of or name)
-            earlier = inquiry_rows.decode(rows[key]) if key in rows else ()
+            key = INQUIRY_ROW.prefix + (row.retry_of or name)
+            earlier = INQUIRY_ROW.decode(rows[key]) if key in rows else ()
             nodes = {*earlier, *job.head.voters, row.spec.sink or me, *row.sinks} - {me}
             changes[key] = msgpack.encode(sorted(nodes))
     return changes, unfinished
@@ -119,16 +120,16 @@ _OPEN = (JobStatus.RUNNING, JobStatus.UNKNOWN)
 def _stored_jobs(rows: Mapping[str, bytes]) -> dict[JobId, _StoredJob]:
     jobs: dict[JobId, _StoredJob] = defaultdict(_StoredJob)
     for key, value in rows.items():
-        if not key.startswith((JOB_ROW, SHARD_ROW, GUARD_ROW)):
+        if not key.startswith((JOB_ROW.prefix, SHARD_ROW.prefix, GUARD_ROW.prefix)):
             continue
         name, _, rest = key.partition("/")[2].partition("/")
         job = jobs[JobId(name)]
         job.keys.append(key)
-        if key.startswith(JOB_ROW):
-            job.led = decode_job_row(value)
-        elif key.startswith(GUARD_ROW) and rest == HEAD_KEY:
+        if key.startswith(JOB_ROW.prefix):
+            job.led = JOB_ROW.decode(value)
+        elif key.startswith(GUARD_ROW.prefix) and rest == HEAD_KEY:
             job.head = hard_states.decode(value)
-        elif key.startswith(GUARD_ROW):
+        elif key.startswith(GUARD_ROW.prefix):
             job.record[rest] = value
     return jobs
 
@@ -140,12 +141,12 @@ def _committed_shards(
     if job.led is None:
         return shards_of(job.record, row, 1) if job.is_committed else []
     keys = (shard_key(name, number) for number in range(len(row.spec.shards) + len(row.copies)))
-    return [shard_rows.decode(rows[key]) if key in rows else ShardRow() for key in keys]
+    return [SHARD_ROW.decode(rows[key]) if key in rows else ShardRow() for key in keys]
 
 
 def _unknown_job(name: JobId, row: JobRow, shards: Sequence[ShardRow], now: Instant) -> Changes:
     """Return the rows of a job that does not run, and keeps its delivered shards for a retry."""
-    changes: Changes = {JOB_ROW + name: encode_job_row(as_unknown(row, now))}
+    changes: Changes = {JOB_ROW.prefix + name: encode_job_row(as_unknown(row, now))}
     for number, shard in enumerate(shards):
         if shard.phase is Phase.DELIVERED:
             changes[shard_key(name, number)] = msgpack.encode(shortened(shard))
@@ -161,8 +162,8 @@ def _restore_services(rows: Mapping[str, bytes], now: Instant) -> Changes:
     skipped = SKIPPED_TURNS + now // MILLISECOND % SKIPPED_TURNS
     changes: Changes = {}
     for key, value in rows.items():
-        if key.startswith(SERVICE_ROW):
-            row = service_rows.decode(value)
+        if key.startswith(SERVICE_ROW.prefix):
+            row = SERVICE_ROW.decode(value)
             row = replace(row, runs=row.runs + skipped, job=None)
             changes[key] = msgpack.encode(shortened(row))
     return changes

@@ -87,6 +87,7 @@ from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.sunlight import supply_of
+from meshd.scheduler.power.solar_supply import CRAFT_ROW
 from meshd.scheduler.zones.directory import ZoneDirectory
 from protocols import abilities
 from protocols.certificate import CertificateRevocation, Revocations
@@ -121,9 +122,6 @@ from protocols.job import (
 from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
 from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
-
-CRAFT_ROW = "craft"
-"""Storage key of the row that holds the spacecraft's battery charge and temperature."""
 
 WRONG_DATE_NS = 24 * HOUR
 """Age of an offer's deadline from which a wrong clock must be the cause, and time that it gets."""
@@ -483,7 +481,7 @@ class Scheduler:
         if is_start:
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
-        persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
+        persisted = [] if row is None else [Persist(CRAFT_ROW.prefix, row)]
         return [*persisted, *effects, *self.stealing.review(now), *self._beacon(now)]
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
@@ -544,7 +542,7 @@ class Scheduler:
                 return [*effects, *self.host.wake(now)] if self.host else effects
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        self.runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
+        self.runner.supply.restore(dict(rows).get(CRAFT_ROW.prefix), now)
         replicated = self.replicator.restore(rows, now)
         self.sink.restore(rows)
         results = self.retention.restore(rows, now)

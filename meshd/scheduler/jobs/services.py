@@ -36,6 +36,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
@@ -56,9 +57,6 @@ from meshd.scheduler.placement.succession import (
 from protocols.appended import LastFieldOptional, shortened
 from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
-
-SERVICE_ROW = "service/"
-"""Prefix of the storage key of a `ServiceRow`. The service's name follows it."""
 
 SERVICES_MAX = 64
 """Maximum number of running services that one node manages."""
@@ -122,7 +120,8 @@ class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The user whose jobs the turns are, or None for the daemon's owner."""
 
 
-service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(ServiceRow)
+SERVICE_ROW = RowKind("service/", packed(ServiceRow), RowPolicy.REWRITTEN)
+"""A `ServiceRow`. The service's name follows the prefix."""
 
 
 @dataclass(slots=True)
@@ -308,7 +307,7 @@ class Services:
         oldest = min(stopped, key=lambda each: (each.row.begun_at, each.name))
         del self._services[oldest.name]
         forgotten = [] if oldest.row.maker is None else [JobForgotten(oldest.row.maker)]
-        return [*forgotten, Persist(SERVICE_ROW + oldest.name, None)]
+        return [*forgotten, Persist(SERVICE_ROW.prefix + oldest.name, None)]
 
     def _stop(self, service: Service, reason: str | None = None) -> list[Effect]:
         """Stop a service and cancel its jobs, but keep its latest state."""
@@ -335,9 +334,9 @@ class Services:
         """Reload the services after a restart, resume their turns and cancel any standby jobs."""
         effects: list[Effect] = []
         for key, value in rows:
-            if key.startswith(SERVICE_ROW):
-                name = key[len(SERVICE_ROW) :]
-                row = service_rows.decode(value)
+            if key.startswith(SERVICE_ROW.prefix):
+                name = key[len(SERVICE_ROW.prefix) :]
+                row = SERVICE_ROW.decode(value)
                 service = self._services[name] = Service(name, row, now, now, why="restarted")
                 if row.job is not None:
                     self._jobs[row.job] = service
@@ -612,7 +611,7 @@ class Services:
 
 
 def _persist(service: Service) -> Persist:
-    return Persist(SERVICE_ROW + service.name, msgpack.encode(shortened(service.row)))
+    return Persist(SERVICE_ROW.prefix + service.name, msgpack.encode(shortened(service.row)))
 
 
 def _turn_end(service: Service, now: Instant) -> Instant:

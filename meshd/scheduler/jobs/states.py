@@ -12,6 +12,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import (
@@ -39,15 +40,6 @@ from protocols.reservations import (
 )
 from protocols.sketch import Sketch
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
-
-JOB_ROW = "job/"
-"""Prefix of the storage key of a `JobRow`. The job id follows it."""
-
-SHARD_ROW = "shard/"
-"""Prefix of the storage key of a `ShardRow`. The job id and the row number follow it."""
-
-RESULT_ROW = "result/"
-"""Prefix of the storage key of a `ResultRow`. The job id and the shard number follow it."""
 
 RESTORED = "restored"
 """The code of a job whose status is "unknown" because its node was restored from a backup."""
@@ -364,6 +356,15 @@ class ResultRow(LastFieldOptional, frozen=True):
         return (self.output, *(self.out_files or ()))
 
 
+RESULT_ROW = RowKind(
+    "result/",
+    packed(ResultRow),
+    RowPolicy.REWRITTEN,
+    lambda rest: int(rest[rest.rindex("/") + 1 :]),
+)
+"""A `ResultRow`. The job id and the shard number follow it."""
+
+
 @dataclass(frozen=True, slots=True)
 class ShardView:
     """One row of a job in a status snapshot: a shard, or a verification copy of a shard."""
@@ -457,7 +458,6 @@ class JobView:
 
 job_rows: msgspec.msgpack.Decoder[JobRow] = msgspec.msgpack.Decoder(JobRow)
 shard_rows: msgspec.msgpack.Decoder[ShardRow] = msgspec.msgpack.Decoder(ShardRow)
-result_rows: msgspec.msgpack.Decoder[ResultRow] = msgspec.msgpack.Decoder(ResultRow)
 job_specs: msgspec.msgpack.Decoder[JobSpec] = msgspec.msgpack.Decoder(JobSpec)
 
 
@@ -495,6 +495,10 @@ def read_job_row(data: bytes) -> JobRow:
     return row
 
 
+JOB_ROW = RowKind("job/", read_job_row, RowPolicy.REWRITTEN)
+"""A `JobRow`. The job id follows the prefix."""
+
+
 def _check_shards(spec: JobSpec, shards: tuple[ShardSpec, ...]) -> None:
     for index, shard in enumerate(shards):
         if shard.stage > len(spec.stages) or any(taken >= index for taken in shard.takes):
@@ -525,3 +529,7 @@ def read_shard_row(data: bytes) -> ShardRow:
     if row.receipt is not None:
         read_receipt(row.receipt)
     return row
+
+
+SHARD_ROW = RowKind("shard/", read_shard_row, RowPolicy.REWRITTEN)
+"""A `ShardRow`. The job id and the row number follow the prefix."""

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FileAdded, FileRemoved, Note, OwnerKind, Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
@@ -34,9 +35,6 @@ from protocols.files import (
     ShardOutputs,
 )
 from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
-
-PUBLICATION_ROW = "publication/"
-"""Key prefix of the stored rows of the publications that are not final."""
 
 ASKING = Backoff(SECOND, 10 * MINUTE)
 """The delay between two questions about a publication that is not final."""
@@ -82,8 +80,8 @@ class UnsettledOutputs(msgspec.Struct, frozen=True, array_like=True):
         return self.outputs, self.page
 
 
-publication_rows = msgspec.msgpack.Decoder(UnsettledOutputs)
-"""The decoder of a publication's stored row."""
+PUBLICATION_ROW = RowKind("publication/", packed(UnsettledOutputs), RowPolicy.REPEATED)
+"""The stored rows of the publications that are not final."""
 
 
 class UnsettledPublications:
@@ -148,8 +146,8 @@ class UnsettledPublications:
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
         """Load the publications after a restart, and hold the blobs of their staged runs."""
         for key, value in rows:
-            if key.startswith(PUBLICATION_ROW):
-                publication = publication_rows.decode(value)
+            if key.startswith(PUBLICATION_ROW.prefix):
+                publication = PUBLICATION_ROW.decode(value)
                 self._doubt(publication, now + ASKING.first_ns)
                 self._hold(publication)
 
@@ -371,4 +369,6 @@ def owner_key(key: OutputPage) -> tuple[JobId, int, NodeId, int]:
 
 def _row_key(publication: UnsettledOutputs) -> str:
     outputs = publication.outputs
-    return f"{PUBLICATION_ROW}{outputs.job}/{outputs.shard}/{outputs.maker}/{publication.page}"
+    return (
+        f"{PUBLICATION_ROW.prefix}{outputs.job}/{outputs.shard}/{outputs.maker}/{publication.page}"
+    )

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.orbits.sunlight import LAST, Sunlight, SunlightHistory
 from meshd.scheduler.power.energy_model import (
     PowerLoad,
@@ -32,6 +33,10 @@ from meshd.scheduler.power.starting_state import first_state, restored_state
 from meshd.scheduler.power.supply import Usage
 from protocols.record import Power, PowerForecast, PowerStep
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
+
+CRAFT_ROW = RowKind("craft", packed(PowerState), RowPolicy.SOFT_STATE)
+"""The row that holds the spacecraft's battery charge and temperature."""
+
 
 CHARGE_REPORTED_MAX = 15
 """Cap on the battery reserve that a node reports, in percent. More does not affect placement."""
@@ -412,7 +417,7 @@ class SolarSupply:
 
         The state is provisional until the node knows its orbit (`knows_orbit`).
         """
-        self._saved = None if row is None else _states.decode(row)
+        self._saved = None if row is None else CRAFT_ROW.decode(row)
         self.state = None
         self.at(now)
 
@@ -517,6 +522,3 @@ class SolarSupply:
 def _is_ample(step: PowerStep) -> bool:
     """Return whether a step of a forecast is the report that other nodes assume by default."""
     return report_of(step, step.at) == (1.0, AMPLE_POWER)
-
-
-_states: msgspec.msgpack.Decoder[PowerState] = msgspec.msgpack.Decoder(PowerState)

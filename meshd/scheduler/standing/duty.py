@@ -11,16 +11,11 @@ import msgspec
 from msgspec import msgpack
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.jobs.job_ids import task_id
 from protocols.files import PublishedFile
 from protocols.standing import OUTCOMES_MAX, FileOutcome, StandingOrder
 from protocols.types import Cid, Instant, JobId, NodeId
-
-ORDER_ROW = "standing-order/"
-"""Prefix of the storage key of an `OrderRow`. The origin and the job's identity follow it."""
-
-TASK_ROW = "standing-task/"
-"""Prefix of the storage key of a `TaskRow`. The task's id follows it."""
 
 
 class OrderRow(msgspec.Struct, frozen=True, array_like=True):
@@ -37,6 +32,10 @@ class OrderRow(msgspec.Struct, frozen=True, array_like=True):
     """The time at which this node took the job on, or 0 if an earlier release wrote the row."""
 
 
+ORDER_ROW = RowKind("standing-order/", packed(OrderRow), RowPolicy.DATA)
+"""An `OrderRow`. The origin and the job's identity follow the prefix."""
+
+
 class TaskRow(msgspec.Struct, frozen=True, array_like=True):
     """The persistent record of one file of a standing job, until its result is collected."""
 
@@ -45,6 +44,10 @@ class TaskRow(msgspec.Struct, frozen=True, array_like=True):
     outcome: FileOutcome
     starts: int = 0
     """Number of jobs that had been submitted for the task when the row was written."""
+
+
+TASK_ROW = RowKind("standing-task/", packed(TaskRow), RowPolicy.REPEATED)
+"""A `TaskRow`. The task's id follows the prefix."""
 
 
 @dataclass(slots=True)
@@ -165,7 +168,7 @@ class Duty:
     def forget(self, task: JobId) -> Persist:
         """Forget a task whose result has been taken, and return the deletion of its row."""
         del self.published[task], self.starts[task], self.damages[task]
-        return Persist(TASK_ROW + task, None)
+        return Persist(TASK_ROW.prefix + task, None)
 
     def unannounced(self) -> tuple[FileOutcome, ...]:
         """Return the results to announce next. Each class of result has its own sliding window."""
@@ -176,11 +179,11 @@ class Duty:
 
     @property
     def row_key(self) -> str:
-        return ORDER_ROW + "/".join(self.key)
+        return ORDER_ROW.prefix + "/".join(self.key)
 
     def persist(self) -> Persist:
         return Persist(self.row_key, msgpack.encode(self.row))
 
     def persist_task(self, task: FileOutcome) -> Persist:
         row = TaskRow(*self.key, task, self.starts[task.task])
-        return Persist(TASK_ROW + task.task, msgpack.encode(row))
+        return Persist(TASK_ROW.prefix + task.task, msgpack.encode(row))

@@ -11,19 +11,17 @@ from collections.abc import Iterable
 from msgspec import msgpack
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.network.files.names import matches
 from meshd.scheduler.standing.duty import Duty
 from protocols.files import FIRST_COPY, PublishedFile
 from protocols.types import Instant
 
-EXPIRED_ORDERS_ROW = "expired-orders"
-"""Key of the one stored row that holds all tombstones."""
+EXPIRED_ORDERS_ROW = RowKind("expired-orders", packed(dict[str, Instant]), RowPolicy.FACT)
+"""The one stored row that holds all tombstones."""
 
 TOMBSTONES_MAX = 256
 """Number of expired standing jobs that a member remembers."""
-
-expired_order_rows = msgpack.Decoder(dict[str, Instant])
-"""The decoder of the stored row."""
 
 
 class ExpiredOrders:
@@ -33,7 +31,7 @@ class ExpiredOrders:
         self._marks: dict[str, Instant] = {}
 
     def restore(self, value: bytes) -> None:
-        self._marks = expired_order_rows.decode(value)
+        self._marks = EXPIRED_ORDERS_ROW.decode(value)
 
     def add(self, duty: Duty, in_doubt: Iterable[PublishedFile], steady: Instant) -> Persist:
         """Record a job that expires at `steady`. It has not been given the outputs `in_doubt`."""
@@ -44,7 +42,7 @@ class ExpiredOrders:
         self._marks[duty.row_key] = min([steady, *duty.published.values(), *pending])
         if len(self._marks) > TOMBSTONES_MAX:
             del self._marks[next(iter(self._marks))]
-        return Persist(EXPIRED_ORDERS_ROW, msgpack.encode(self._marks))
+        return Persist(EXPIRED_ORDERS_ROW.prefix, msgpack.encode(self._marks))
 
     def is_collected(self, duty: Duty, file: PublishedFile) -> bool:
         """Return whether the origin and this node agree that a file needs no further result."""

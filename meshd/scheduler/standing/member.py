@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from msgspec import UNSET, msgpack
+from msgspec import UNSET
 from msgspec.structs import replace
 
 import protocols
@@ -201,17 +201,17 @@ class StandingMember:
         tasks: dict[tuple[NodeId, JobId], list[TaskRow]] = defaultdict(list)
         heard_at = self._router.steady.read(now)
         for key, value in started.rows:
-            if key.startswith(ORDER_ROW):
-                duty = Duty(msgpack.decode(value, type=OrderRow), heard_at)
+            if key.startswith(ORDER_ROW.prefix):
+                duty = Duty(ORDER_ROW.decode(value), heard_at)
                 self.retries.add(duty.key, now)
                 self._duties[duty.key] = duty
-            elif key.startswith(TASK_ROW):
-                row = msgpack.decode(value, type=TaskRow)
+            elif key.startswith(TASK_ROW.prefix):
+                row = TASK_ROW.decode(value)
                 tasks[row.origin, row.job].append(row)
-            elif key == EXPIRED_ORDERS_ROW:
+            elif key == EXPIRED_ORDERS_ROW.prefix:
                 self._expired.restore(value)
-            elif key == RESTORED_ROW:
-                self._restored_at = int(value)
+            elif key == RESTORED_ROW.prefix:
+                self._restored_at = RESTORED_ROW.decode(value)
         effects: list[Effect] = []
         for duty in self.view():
             duty.missing = {cid for cid in duty.program if cid not in self._blobs.pins}

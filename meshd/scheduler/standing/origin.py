@@ -8,7 +8,6 @@ Results are numbered in the order of their arrival, which gives readers a cursor
 
 from __future__ import annotations
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
 import protocols
@@ -239,7 +238,7 @@ class StandingOrigin:
         """Delete a job. A member that misses the message learns it from its next report."""
         del self.jobs[job.name]
         self._collection.remove(job)
-        keys = [STANDING_JOB_ROW + job.name, *(each.key for each in job.results.values())]
+        keys = [STANDING_JOB_ROW.prefix + job.name, *(each.key for each in job.results.values())]
         effects: list[Effect] = [Persist(key, None) for key in keys]
         for node, member in job.members.items():
             self._fetching.pop(member, None)
@@ -251,15 +250,15 @@ class StandingOrigin:
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for key, value in rows:
-            if key.startswith(STANDING_JOB_ROW):
-                name = key.removeprefix(STANDING_JOB_ROW)
-                self.jobs[name] = StandingJob(name, msgpack.decode(value, type=StandingRow))
+            if key.startswith(STANDING_JOB_ROW.prefix):
+                name = key.removeprefix(STANDING_JOB_ROW.prefix)
+                self.jobs[name] = StandingJob(name, STANDING_JOB_ROW.decode(value))
         results: list[CollectedResult] = []
         for key, value in rows if self.jobs else ():
-            if key.startswith(COLLECTED_ROW):
-                results.append(msgpack.decode(value, type=CollectedResult))
-            elif key.startswith(MEMBER_ROW):
-                row = msgpack.decode(value, type=MemberRow)
+            if key.startswith(COLLECTED_ROW.prefix):
+                results.append(COLLECTED_ROW.decode(value))
+            elif key.startswith(MEMBER_ROW.prefix):
+                row = MEMBER_ROW.decode(value)
                 if row.job in self.jobs:
                     member = self.jobs[row.job].members[row.node] = MemberProgress(row)
                     if row.state != "stopped":

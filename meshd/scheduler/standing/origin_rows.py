@@ -9,17 +9,9 @@ import msgspec
 from msgspec import msgpack
 
 from meshd.core import Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from protocols.standing import FileOutcome, StandingOrder
 from protocols.types import Cid, Instant, JobId, NodeId
-
-STANDING_JOB_ROW = "standing-job/"
-"""Prefix of the storage key of a `StandingRow`. The job's name follows it."""
-
-MEMBER_ROW = "standing-member/"
-"""Prefix of the storage key of a `MemberRow`. The job's name and the node follow it."""
-
-COLLECTED_ROW = "standing-result/"
-"""Prefix of the storage key of a `CollectedResult`. The job's name and the number follow it."""
 
 COLLECTED_MAX = 100_000
 """Maximum number of results that an origin keeps for one standing job.
@@ -42,6 +34,10 @@ class StandingRow(msgspec.Struct, frozen=True, array_like=True):
     """The time of a user's latest replacement, even by the same program, or 0 if there was none."""
 
 
+STANDING_JOB_ROW = RowKind("standing-job/", packed(StandingRow), RowPolicy.DATA)
+"""A `StandingRow`. The job's name follows the prefix."""
+
+
 class MemberRow(msgspec.Struct, frozen=True, array_like=True):
     """The persistent record of a node that is to run a standing job."""
 
@@ -56,6 +52,10 @@ class MemberRow(msgspec.Struct, frozen=True, array_like=True):
     """The latest incarnation that the node has reported, or None before the first."""
     collected_through: Instant | None = None
     """The latest `published_at` of the node's confirmed results whose records have been dropped."""
+
+
+MEMBER_ROW = RowKind("standing-member/", packed(MemberRow), RowPolicy.SOFT_STATE)
+"""A `MemberRow`. The job's name and the node follow the prefix."""
 
 
 class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
@@ -77,10 +77,14 @@ class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> str:
-        return f"{COLLECTED_ROW}{self.job}/{self.number}"
+        return f"{COLLECTED_ROW.prefix}{self.job}/{self.number}"
 
     def persist(self) -> Persist:
         return Persist(self.key, msgpack.encode(self))
+
+
+COLLECTED_ROW = RowKind("standing-result/", packed(CollectedResult), RowPolicy.DATA)
+"""A `CollectedResult`. The job's name and the number follow the prefix."""
 
 
 @dataclass(slots=True, eq=False)
@@ -120,7 +124,7 @@ class MemberProgress:
 
     @property
     def key(self) -> str:
-        return f"{MEMBER_ROW}{self.row.job}/{self.row.node}"
+        return f"{MEMBER_ROW.prefix}{self.row.job}/{self.row.node}"
 
     def persist(self) -> Persist:
         return Persist(self.key, msgpack.encode(self.row))
@@ -221,4 +225,4 @@ class StandingJob:
         return Persist(result.key, None)
 
     def persist(self) -> Persist:
-        return Persist(STANDING_JOB_ROW + self.name, msgpack.encode(self.row))
+        return Persist(STANDING_JOB_ROW.prefix + self.name, msgpack.encode(self.row))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from meshd.core import Effect, FileRemoved, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.network.files.published import PublishedFiles
 from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -13,8 +14,8 @@ from protocols.files import PublishedFile
 from protocols.standing import FileOutcome
 from protocols.types import Cid, Instant, JobId, NodeId
 
-PROCESSED_ROW = "standing-processed/"
-"""Key prefix of the rows of files whose removal waits. The file's name follows it."""
+PROCESSED_ROW = RowKind("standing-processed/", decode_time, RowPolicy.REPEATED)
+"""The rows of files whose removal waits. The file's name follows the prefix."""
 
 
 class Removals:
@@ -42,15 +43,15 @@ class Removals:
 
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
         for key, value in rows:
-            if key.startswith(PROCESSED_ROW):
-                self._waiting[key.removeprefix(PROCESSED_ROW)] = int(value)
+            if key.startswith(PROCESSED_ROW.prefix):
+                self._waiting[key.removeprefix(PROCESSED_ROW.prefix)] = PROCESSED_ROW.decode(value)
 
     def request(self, task: FileOutcome) -> list[Effect]:
         """Remove the file of a task that has its result, now or when no job needs it."""
         file = self._file(task.file, task.published_at)
         if file is not None and self._is_needed(file):
             self._waiting[file.name] = file.published_at
-            return [Persist(PROCESSED_ROW + file.name, b"%d" % file.published_at)]
+            return [Persist(PROCESSED_ROW.prefix + file.name, b"%d" % file.published_at)]
         if file is None or self._waiting.get(file.name) == file.published_at:
             return self.review(task.file)
         return [FileRemoved(file.name)]
@@ -63,7 +64,7 @@ class Removals:
         if file is not None and self._is_needed(file):
             return []
         del self._waiting[name]
-        return [Persist(PROCESSED_ROW + name, None), *([FileRemoved(name)] if file else [])]
+        return [Persist(PROCESSED_ROW.prefix + name, None), *([FileRemoved(name)] if file else [])]
 
     def review_all(self) -> list[Effect]:
         return [effect for name in list(self._waiting) for effect in self.review(name)]

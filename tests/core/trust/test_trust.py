@@ -324,7 +324,7 @@ def test_revocations_survive_a_restart() -> None:
     machine, _ = gossip(trusting(ME, ACME))
     effects = give(machine, ACME.revoke(7, at=T0))
     rows = tuple((e.key, e.value) for e in effects if isinstance(e, Persist) and e.value)
-    assert [key[: key.index("/") + 1] for key, _ in rows] == [SAVED_ROW, REVOKED_ROW]
+    assert [key[: key.index("/") + 1] for key, _ in rows] == [SAVED_ROW.prefix, REVOKED_ROW.prefix]
     _, restored = gossip(trusting(ME, ACME), rows)
     assert StatementAccepted(ACME.id, Revocations((7,)), T0) in restored
 

@@ -25,7 +25,7 @@ TOKEN = TokenRevocation("0123456789abcdef", HOUR)
 def save(home: UsedHome, body: Body, sequence: int = 1) -> tuple[str, bytes]:
     """Store an operator's statement as gossip does, and return its row."""
     record = sign(Statement("operator", sequence, 0, HOUR, body), lambda data: bytes(64))
-    row = (f"{SAVED_ROW}{decode_entry(record).tag}", msgpack.encode(record))
+    row = (f"{SAVED_ROW.prefix}{decode_entry(record).tag}", msgpack.encode(record))
     trio.run(home.store.commit, [row])
     return row
 

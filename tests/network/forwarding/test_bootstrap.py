@@ -61,7 +61,9 @@ def new_bootstrap(
 def saved_row(node: NodeId, at: int) -> tuple[str, bytes]:
     """Return the stored row in which an earlier run saved a neighbour's presence."""
     statement = Statement(node, 1, at, 24 * HOUR, Presence(node, "", (f"/at/{node}",)))
-    return f"{SAVED_ROW}{node}", msgspec.msgpack.encode(sign(statement, modelled_signer(node)))
+    return f"{SAVED_ROW.prefix}{node}", msgspec.msgpack.encode(
+        sign(statement, modelled_signer(node))
+    )
 
 
 def test_without_bootstrap_addresses_no_node_is_dialled() -> None:
@@ -113,7 +115,7 @@ def test_saved_addresses_are_used_after_their_statements_expired() -> None:
 def test_bootstrap_addresses_survive_a_restart_until_removed() -> None:
     bootstrap = new_bootstrap()
     (row,) = bootstrap.handle(BootstrapAddressChanged(A, "/at/A"), T0)
-    assert row == Persist(BOOTSTRAP_ROW + A, b"/at/A")
+    assert row == Persist(BOOTSTRAP_ROW.prefix + A, b"/at/A")
     assert bootstrap.next_deadline() == T0  # dials immediately, because it has no link
     restarted = new_bootstrap(rows=((row.key, row.value or b""),))
     assert restarted.view() == ((A, "/at/A"),)
@@ -164,7 +166,7 @@ def rows_after(bootstrap: Bootstrap, *events: BootstrapAddressChanged) -> dict[s
 def test_one_dial_tries_the_stored_and_the_configured_addresses_of_a_seed() -> None:
     added = (BootstrapAddressChanged(A, address) for address in ("/old", "/new"))
     rows = rows_after(new_bootstrap(), *added)
-    assert rows[BOOTSTRAP_ROW + A] == b"/new"  # Release 0.3.0 reads this row as one address.
+    assert rows[BOOTSTRAP_ROW.prefix + A] == b"/new"  # Release 0.3.0 reads this row as one address.
     restarted = new_bootstrap((A, "/ip4"), (A, "/ip6"), rows=tuple(sorted(rows.items())))
     assert dial(restarted) == [("/new", "/old", "/ip4", "/ip6")]
 
@@ -183,7 +185,7 @@ def test_an_address_is_removed_alone_and_a_node_with_all_its_addresses() -> None
     bootstrap = new_bootstrap((A, "/flag"))
     added = [BootstrapAddressChanged(A, address) for address in ("/1", "/2")]
     rows = rows_after(bootstrap, *added, BootstrapAddressChanged(A, "/2", wanted=False))
-    assert rows == {BOOTSTRAP_ROW + A: b"/1"}
+    assert rows == {BOOTSTRAP_ROW.prefix + A: b"/1"}
     assert bootstrap.view() == ((A, "/1"), (A, "/flag"))
     assert rows_after(bootstrap, *added, BootstrapAddressChanged(A, "", wanted=False)) == {}
     assert bootstrap.view() == ()
@@ -198,14 +200,14 @@ def test_a_further_address_replaces_the_oldest_at_the_limit() -> None:
 
 def test_a_full_stored_list_opens_whole_beside_the_settings(monkeypatch) -> None:
     monkeypatch.setattr(limits, "BOOTSTRAP_MAX", 1)
-    bootstrap = new_bootstrap((B, "/b"), rows=((BOOTSTRAP_ROW + A, b"/a"),))
+    bootstrap = new_bootstrap((B, "/b"), rows=((BOOTSTRAP_ROW.prefix + A, b"/a"),))
     assert bootstrap.view() == ((A, "/a"), (B, "/b"))
 
 
 def test_a_seed_that_an_earlier_release_removed_stays_removed() -> None:
     bootstrap = Bootstrap(Neighbours(ME, "me", PlanRouter(ME), open_trust(ME)))
-    effects = bootstrap.handle(Started(((OLDER_ROW + A, b"/old"),)), T0)
-    assert (effects, bootstrap.view()) == ([Persist(OLDER_ROW + A, None)], ())
+    effects = bootstrap.handle(Started(((OLDER_ROW.prefix + A, b"/old"),)), T0)
+    assert (effects, bootstrap.view()) == ([Persist(OLDER_ROW.prefix + A, None)], ())
 
 
 def test_a_link_that_a_user_requests_outlives_the_bootstrap_link() -> None:

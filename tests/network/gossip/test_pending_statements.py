@@ -9,7 +9,7 @@ from meshd.core.roster import StatementEntry, decode_entry
 from meshd.network.gossip import pending_statements
 from meshd.network.gossip import saved_statements as saving
 from meshd.network.gossip.pending_statements import REFUSED_NS, PendingStatement, PendingStatements
-from meshd.network.gossip.saved_statements import SavedStatements, restore_records
+from meshd.network.gossip.saved_statements import SAVED_ROW, SavedStatements
 from meshd.orbits.sky.element_schedule import orbit_of
 from meshd.orbits.sky.elements import Elements
 from protocols.record import Body, LinkState, Presence, Statement, sign
@@ -71,9 +71,7 @@ def test_the_latest_neighbours_are_saved(monkeypatch: pytest.MonkeyPatch) -> Non
                 del rows[row.key]
             else:
                 rows[row.key] = row.value
-    authors = [
-        decode_entry(record).statement.author for record in restore_records(tuple(rows.items()))
-    ]
+    authors = [entry.statement.author for _, entry in SAVED_ROW.read(rows.items())]
     assert authors == ["n2", "n3"]
     restarted = SavedStatements(VIA)  # restored rows count towards the limit
     restarted.restore(tuple(rows.items()), T0 + 24 * HOUR)

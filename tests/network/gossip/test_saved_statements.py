@@ -43,7 +43,7 @@ SCHEDULE = OutageSchedule(B, "", NOW, (PlannedOutage(NOW + HOUR, NOW + 2 * HOUR)
 
 def saved(author: NodeId, body: Body, at: int = NOW, ttl_ns: int = 24 * HOUR) -> tuple[str, bytes]:
     signed = sign(Statement(author, 7, at, ttl_ns, body), modelled_signer(author))
-    return f"{SAVED_ROW}{decode_entry(signed).tag}", msgspec.msgpack.encode(signed)
+    return f"{SAVED_ROW.prefix}{decode_entry(signed).tag}", msgspec.msgpack.encode(signed)
 
 
 def boot(

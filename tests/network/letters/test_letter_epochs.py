@@ -9,7 +9,7 @@ import pytest
 import protocols
 from meshd.client.receipts import await_receipt
 from meshd.core import LetterTaken, Persist
-from meshd.network.letters.mailbox import EPOCHS_MAX, epochs_rows
+from meshd.network.letters.mailbox import EPOCHS_MAX, EPOCHS_ROW
 from meshd.network.letters.restored import after_restore
 from protocols.errors import MeshError
 from protocols.features import V5, V6
@@ -48,7 +48,7 @@ def test_each_new_disk_starts_its_streams_anew_under_a_clock_that_repeats() -> N
         (receipt,) = b.get(offer, A)
         packets |= {offer.packet, receipt.packet}
     assert b.unread == names and len(packets) == 2 * len(names)
-    assert len(epochs_rows.decode(b.rows["mail-epochs/A/s"])) == EPOCHS_MAX
+    assert len(EPOCHS_ROW.decode(b.rows["mail-epochs/A/s"])) == EPOCHS_MAX
 
 
 def test_a_held_back_letter_gets_its_receipt_when_it_becomes_readable() -> None:

@@ -314,7 +314,7 @@ def test_a_stream_goes_on_after_its_sender_has_lost_its_disk(has_backup: bool) -
     a = LetterNode(A)
     b = LetterNode(B)
     b.get(a.post("x", stream="s")[0], A)
-    backup = {COUNT_ROW: a.rows[COUNT_ROW]} if has_backup else {}
+    backup = {COUNT_ROW.prefix: a.rows[COUNT_ROW.prefix]} if has_backup else {}
     for seconds, name in ((5, "y"), (10, "z")):
         a.rows = dict(backup)
         a.restart(T0 + seconds * SECOND)

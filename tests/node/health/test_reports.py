@@ -90,7 +90,9 @@ def test_a_healthy_mesh_has_no_report_no_row_and_no_timer() -> None:
     for host in world.hosts.values():
         assert report_sequence(world, host.name) == 0
         assert host.running.health.next_deadline() is None
-        assert not [key for key in host.rows if key.startswith((PROBLEMS_ROW, DOSSIER_ROW))]
+        assert not [
+            key for key in host.rows if key.startswith((PROBLEMS_ROW.prefix, DOSSIER_ROW.prefix))
+        ]
 
 
 @pytest.mark.long
@@ -109,7 +111,7 @@ def test_a_filling_store_is_shown_from_the_next_pass_until_the_pass_after_its_en
     assert world.now - shown(world)["store-filling"].reported_at == pytest.approx(HOUR, rel=0.01)
     world.run_until(START + 3 * HOUR + 2 * SECOND)
     assert not shown(world) and not shown(world, "centre")
-    assert not [key for key in world.host("n1").rows if key.startswith(DOSSIER_ROW)]
+    assert not [key for key in world.host("n1").rows if key.startswith(DOSSIER_ROW.prefix)]
     last = report_sequence(world, "n0")
     world.run_for(DAY)
     assert report_sequence(world, "n0") == last
@@ -163,7 +165,7 @@ def test_a_station_that_restarts_between_passes_still_shows_the_report() -> None
     before = shown(world)
     reboot(world, "n1")
     assert shown(world) == before and before
-    assert not [key for key in world.host("n0").rows if key.startswith(DOSSIER_ROW)]
+    assert not [key for key in world.host("n0").rows if key.startswith(DOSSIER_ROW.prefix)]
 
 
 @pytest.mark.long
@@ -277,7 +279,7 @@ def test_the_least_recent_dossier_makes_room(monkeypatch: pytest.MonkeyPatch) ->
         find(world, name, "disk-filling")
         world.run_for(5 * SECOND)
     assert [name for name in "bcd" if shown(world, "a", name)] == ["c", "d"]
-    assert sum(key.startswith(DOSSIER_ROW) for key in world.host("a").rows) == 2
+    assert sum(key.startswith(DOSSIER_ROW.prefix) for key in world.host("a").rows) == 2
 
 
 @pytest.mark.long
@@ -359,7 +361,9 @@ def test_revoking_a_node_ends_the_warning_of_its_expired_certificate(station_kno
     world.run_for(62 * MINUTE)
     if station_knows == "only a handshake":
         world.kill("b")
-        rows = {key: row for key, row in station.rows.items() if not key.startswith(DOSSIER_ROW)}
+        rows = {
+            key: row for key, row in station.rows.items() if not key.startswith(DOSSIER_ROW.prefix)
+        }
         world.replace_rows(station, rows)
         world.start("b")
         world.run_for(10 * MINUTE)

@@ -211,7 +211,7 @@ def test_a_file_that_an_earlier_release_has_replaced_is_ours():
     world = shared()
     short_job(world, "b", "x", publish="p")
     (name,) = own(world, "a")
-    key = published.FOREIGN_ROW + name
+    key = published.FOREIGN_ROW.prefix + name
     mark = world.host("a").rows[key]
     publish(world, "a", name)
     world.run_for(SECOND)

@@ -151,7 +151,7 @@ def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry(
     assert f"discarded, because of {code}" in log_of(harness)
     _, effects = finish(harness, 1)
     stored = {e.key: e.value for e in effects if isinstance(e, Persist)}
-    (warning,) = decode_job_row(stored[JOB_ROW + J]).run_warnings.values()
+    (warning,) = decode_job_row(stored[JOB_ROW.prefix + J]).run_warnings.values()
     assert "shard 1 ran without" in warning and "did not arrive" in warning
 
 

@@ -22,7 +22,7 @@ from meshd.scheduler.jobs.removal_log import REMOVER_ROW
 from meshd.scheduler.jobs.removals import LATE_NS, REMOVAL_ROW
 from meshd.scheduler.jobs.sink import result_retention
 from meshd.scheduler.jobs.sink.result_retention import EXPIRED_ROW, NEWEST_NS
-from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
@@ -289,7 +289,7 @@ def test_a_result_waits_on_its_holder_for_a_full_sink() -> None:
 def traces_of(world: World, job: JobId) -> list[str]:
     """Return the keys of a job's rows, apart from the record of who has removed it."""
     keys = (key for host in world.hosts.values() for key in host.rows)
-    return [key for key in keys if job in key and key != REMOVER_ROW + job]
+    return [key for key in keys if job in key and key != REMOVER_ROW.prefix + job]
 
 
 @pytest.mark.long
@@ -312,7 +312,7 @@ def test_a_removal_reaches_a_sink_that_returns_after_its_sender_has_restarted() 
     world.inject(world.host("a"), JobForgotten(job, everywhere=True))
     world.run_for(MINUTE)
     reboot(world)
-    assert any(key.startswith(REMOVAL_ROW) for key in world.host("a").rows)
+    assert any(key.startswith(REMOVAL_ROW.prefix) for key in world.host("a").rows)
     world.start("b")
     world.run_for(5 * MINUTE)
     assert traces_of(world, job) == []
@@ -395,7 +395,7 @@ def test_a_home_that_has_forgotten_a_job_knows_that_it_has_ended() -> None:
     world.inject(world.host("a"), JobCancelled(job))
     world.run_for(SECOND)
     for key in [key for key in world.host("a").rows if job in key]:
-        if not key.startswith(RESULT_ROW):
+        if not key.startswith(RESULT_ROW.prefix):
             del world.host("a").rows[key]
     reboot(world)
     scheduler = world.node("a").scheduler
@@ -424,7 +424,7 @@ def test_the_oldest_unconfirmed_removal_is_given_up(monkeypatch: pytest.MonkeyPa
     for job in jobs:
         world.inject(world.host("a"), JobForgotten(job, everywhere=True))
     world.run_for(SECOND)
-    kept = {key.split("/")[1] for key in world.host("a").rows if key.startswith(REMOVAL_ROW)}
+    kept = {key.split("/")[1] for key in world.host("a").rows if key.startswith(REMOVAL_ROW.prefix)}
     assert kept == set(jobs[1:]) and not world.node("a").scheduler.removals.awaited(jobs[0])
 
 
@@ -475,7 +475,7 @@ def test_only_the_latest_expiries_are_remembered(monkeypatch: pytest.MonkeyPatch
     restart_with(world, Retention(age_ns=10 * SECOND))
     jobs = [run_job(world, number) for number in range(3)]
     assert [world.node("a").scheduler.retention.reason(job) for job in jobs] == ["", "age", "age"]
-    assert sum(key.startswith(EXPIRED_ROW) for key in world.host("a").rows) == 2
+    assert sum(key.startswith(EXPIRED_ROW.prefix) for key in world.host("a").rows) == 2
 
 
 def test_the_child_of_a_retry_does_not_exempt_its_parent_from_the_retention() -> None:
@@ -499,9 +499,9 @@ def test_a_result_without_a_date_counts_from_the_first_start() -> None:
     world = ring("a")
     job = run_job(world, 0)
     rows = world.host("a").rows
-    key = f"{RESULT_ROW}{job}/0"
+    key = f"{RESULT_ROW.prefix}{job}/0"
     rows[key] = msgspec.msgpack.encode(
-        msgspec.structs.replace(result_rows.decode(rows[key]), stored_at=None)
+        msgspec.structs.replace(RESULT_ROW.decode(rows[key]), stored_at=None)
     )
     world.run_for(2 * HOUR)
     for _ in range(2):

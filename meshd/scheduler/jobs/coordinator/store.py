@@ -20,9 +20,7 @@ from meshd.scheduler.jobs.states import (
     JobRow,
     Phase,
     ShardRow,
-    decode_job_row,
     encode_job_row,
-    shard_rows,
 )
 from protocols.appended import shortened
 from protocols.types import Duration, Instant, JobId, NodeId
@@ -108,7 +106,7 @@ class JobStore:
         self.workers.pop(job.name, None)
         self.followers.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]
-        return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
+        return [Persist(key, None) for key in (JOB_ROW.prefix + job.name, *keys)]
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[ActiveJob]:
         """Rebuild all jobs from the stored rows after a restart, and return them.
@@ -117,12 +115,12 @@ class JobStore:
         whose output feeds other shards keeps its holder: either that node still has the output, or
         its lease will expire.
         """
-        known = {key: shard_rows.decode(v) for key, v in rows if key.startswith(SHARD_ROW)}
+        known = {key: SHARD_ROW.decode(v) for key, v in rows if key.startswith(SHARD_ROW.prefix)}
         for key, value in rows:
-            if not key.startswith(JOB_ROW):
+            if not key.startswith(JOB_ROW.prefix):
                 continue
-            name = JobId(key[len(JOB_ROW) :])
-            row = decode_job_row(value)
+            name = JobId(key[len(JOB_ROW.prefix) :])
+            row = JOB_ROW.decode(value)
             producers = {index for shard in row.spec.shards for index in shard.takes}
             runs = (*range(len(row.spec.shards)), *row.copies)
             stored = [known.get(shard_key(name, number), ShardRow()) for number in range(len(runs))]
@@ -186,7 +184,7 @@ class JobStore:
 
     def keep_job(self, job: ActiveJob) -> Persist:
         """Return the effect that persists a job's current job row."""
-        return Persist(JOB_ROW + job.name, encode_job_row(job.row))
+        return Persist(JOB_ROW.prefix + job.name, encode_job_row(job.row))
 
     def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
         """Return the effect that persists the current row of one shard."""
@@ -203,7 +201,7 @@ def _restored(row: ShardRow, is_consumed: bool) -> ShardRow:
 
 def shard_key(name: JobId, shard: int) -> str:
     """Return the storage key of a shard's row."""
-    return f"{SHARD_ROW}{name}/{shard}"
+    return f"{SHARD_ROW.prefix}{name}/{shard}"
 
 
 def persist_first(effects: list[Effect]) -> list[Effect]:

@@ -9,11 +9,12 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import Effect, Persist
+from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.scheduler.jobs.identity import IdentityIndex
 from protocols.types import Instant, JobId
 
-DEPARTED_ROW = "departed/"
-"""Prefix of the storage key of the time at which a job left its origin. Its identity follows."""
+DEPARTED_ROW = RowKind("departed/", decode_time, RowPolicy.FACT)
+"""The time at which a job left its origin. Its identity follows."""
 
 DEPARTED_MAX = 16_384
 """Maximum number of departed jobs that a node remembers. The oldest is forgotten first."""
@@ -29,9 +30,9 @@ class DepartedJobs:
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         stored = {
-            JobId(key.removeprefix(DEPARTED_ROW)): msgspec.json.decode(value, type=Instant)
+            JobId(key.removeprefix(DEPARTED_ROW.prefix)): DEPARTED_ROW.decode(value)
             for key, value in rows
-            if key.startswith(DEPARTED_ROW)
+            if key.startswith(DEPARTED_ROW.prefix)
         }
         self.jobs = dict(sorted(stored.items(), key=lambda item: (item[1], item[0])))
         for job in self.jobs:
@@ -41,10 +42,10 @@ class DepartedJobs:
         """Remember a job, and return the effects that persist the change."""
         self.jobs[job] = now
         self.identities.add(job)
-        effects: list[Effect] = [Persist(DEPARTED_ROW + job, msgspec.json.encode(now))]
+        effects: list[Effect] = [Persist(DEPARTED_ROW.prefix + job, msgspec.json.encode(now))]
         if len(self.jobs) > DEPARTED_MAX:
             oldest = next(iter(self.jobs))
             del self.jobs[oldest]
             self.identities.discard(oldest)
-            effects.append(Persist(DEPARTED_ROW + oldest, None))
+            effects.append(Persist(DEPARTED_ROW.prefix + oldest, None))
         return effects

@@ -21,6 +21,7 @@ import protocols
 from meshd.base.timers import Timers
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
+from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.blobs.holds import Holds
 from meshd.routing.blob_traffic import total_traffic
 from meshd.routing.router import Router
@@ -92,8 +93,8 @@ from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 GUARD_PORT = "guard"
 """The mesh port on which the guardians of jobs exchange Raft messages."""
 
-GUARD_ROW = "guard/"
-"""Prefix of the storage keys of replicated rows. The job id and the row's key follow it."""
+GUARD_ROW = RowKind("guard/", bytes, RowPolicy.REWRITTEN)
+"""Replicated rows. The job id and the row's key follow the prefix."""
 
 REPLICAS = 3
 """Default number of guardians (Raft members) of a job, provided that there are enough nodes."""
@@ -353,8 +354,8 @@ class JobReplicator:
         self.departed.restore(rows)
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:
-            if key.startswith(GUARD_ROW):
-                job, _, row_key = key[len(GUARD_ROW) :].partition("/")
+            if key.startswith(GUARD_ROW.prefix):
+                job, _, row_key = key[len(GUARD_ROW.prefix) :].partition("/")
                 by_job.setdefault(JobId(job), {})[row_key] = value
         effects: list[Effect] = []
         for name, record in by_job.items():
@@ -613,7 +614,7 @@ class JobReplicator:
 
     def _effects(self, name: JobId, output: RaftOutput, now: Instant) -> list[Effect]:
         rows: list[Effect] = [
-            Persist(f"{GUARD_ROW}{name}/{key}", value) for key, value in output.rows.items()
+            Persist(f"{GUARD_ROW.prefix}{name}/{key}", value) for key, value in output.rows.items()
         ]
         messages = (
             (node, self._identified(node, message, now)) for node, message in output.messages
@@ -766,4 +767,4 @@ class JobReplicator:
         self.replicas[name].release_blobs()
         raft = self._table.remove(name).raft
         self._memory.on_evicted(name)
-        return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]
+        return [Persist(f"{GUARD_ROW.prefix}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

@@ -9,15 +9,13 @@ import msgspec
 
 from meshd.base.timers import Timers
 from meshd.core import Effect, Note, Persist
+from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.storage import Retention
 from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.identity import identities_among
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, JobId
-
-EXPIRED_ROW = "expired/"
-"""Key prefix of the row that says why a job's results were deleted. Its identity follows."""
 
 EXPIRED_MAX = 1_024
 """Number of jobs for which a node remembers why it has deleted their results."""
@@ -38,8 +36,8 @@ class ExpiredResults(msgspec.Struct, frozen=True, array_like=True):
     """The limit that was exceeded: "age" or "size"."""
 
 
-expired_rows = msgspec.msgpack.Decoder(ExpiredResults)
-"""The decoder of an `ExpiredResults` row."""
+EXPIRED_ROW = RowKind("expired/", packed(ExpiredResults), RowPolicy.FACT)
+"""The row that says why a job's results were deleted. Its identity follows."""
 
 
 class _EndedJobs:
@@ -97,9 +95,9 @@ class ResultRetention:
 
     def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> list[Effect]:
         """Load the records, after the sink has. Results without a date count from this start."""
-        own = {key: expired_rows.decode(v) for key, v in rows if key.startswith(EXPIRED_ROW)}
+        own = {key: EXPIRED_ROW.decode(v) for key, v in rows if key.startswith(EXPIRED_ROW.prefix)}
         for key in sorted(own, key=lambda key: (own[key].at, key)):
-            self._expired[JobId(key.removeprefix(EXPIRED_ROW))] = own[key]
+            self._expired[JobId(key.removeprefix(EXPIRED_ROW.prefix))] = own[key]
         if not self.has_limits:
             return []
         for job in self._sink.by_job:
@@ -176,8 +174,8 @@ class ResultRetention:
     def _expire(self, job: JobId, limit: str) -> list[Effect]:
         self._expired.pop(job, None)
         row = self._expired[job] = ExpiredResults(self._steady_now, limit)
-        effects: list[Effect] = [Persist(EXPIRED_ROW + job, msgspec.msgpack.encode(row))]
+        effects: list[Effect] = [Persist(EXPIRED_ROW.prefix + job, msgspec.msgpack.encode(row))]
         if len(self._expired) > EXPIRED_MAX:
-            effects.append(Persist(EXPIRED_ROW + self._expired.popitem(last=False)[0], None))
+            effects.append(Persist(EXPIRED_ROW.prefix + self._expired.popitem(last=False)[0], None))
         note = Note("results-expired", {"job": job, "limit": limit})
         return [*effects, *self._sink.forget_attempts(job), note]

@@ -18,7 +18,7 @@ from meshd.scheduler.jobs.identity import (
 )
 from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.states import RESULT_ROW, JobView, Phase, ResultRow, result_rows
+from meshd.scheduler.jobs.states import RESULT_ROW, JobView, Phase, ResultRow
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -165,9 +165,9 @@ class Sink:
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Reload the stored results after a restart."""
         for key, value in rows:
-            if key.startswith(RESULT_ROW):
-                job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
-                self._add(JobId(job), int(shard), result_rows.decode(value))
+            if key.startswith(RESULT_ROW.prefix):
+                job, shard = key[len(RESULT_ROW.prefix) :].rsplit("/", 1)
+                self._add(JobId(job), int(shard), RESULT_ROW.decode(value))
 
     def _damaged(self) -> list[tuple[JobId, int]]:
         keys = {key for cid in self.holds.lost for key in self.holds.keys(OwnerKind.RESULT, cid)}
@@ -273,7 +273,7 @@ class Sink:
             del self.by_job[job][shard]
         del self.rows[key]
         self.holds.release(OwnerKind.RESULT, key)
-        return [Persist(f"{RESULT_ROW}{job}/{shard}", None)]
+        return [Persist(f"{RESULT_ROW.prefix}{job}/{shard}", None)]
 
     def _stop_expecting(self, key: tuple[JobId, int]) -> tuple[NodeId, ResultReady]:
         """Remove an expected result, and return its coordinator and announcement."""
@@ -357,7 +357,7 @@ class Sink:
 
     def _keep(self, job: JobId, shard: int, row: ResultRow) -> Persist:
         self._add(job, shard, row)
-        return Persist(f"{RESULT_ROW}{job}/{shard}", msgspec.msgpack.encode(shortened(row)))
+        return Persist(f"{RESULT_ROW.prefix}{job}/{shard}", msgspec.msgpack.encode(shortened(row)))
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
