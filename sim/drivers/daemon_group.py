@@ -155,6 +155,7 @@ class LocalDaemonGroup:
             satellite=site if satellite else "",
             city="" if satellite else site,
             slots=computer.slots,
+            label=computer.labels,
             memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
             compute_speed=computer.work_policy().speed,
             craft="none" if craft is None else craft.name,

@@ -220,7 +220,7 @@ class JobOutcome(msgspec.Struct, frozen=True):
     stages: tuple[str, ...] = ()
     """The name of each shard's stage, if the job has several."""
     warnings: tuple[str, ...] = ()
-    """The warnings that the job's published inputs were incomplete, or mixed several runs."""
+    """The warnings that a daemon gives about the job, and the reason if it was refused."""
 
     @property
     def size(self) -> int:

@@ -422,7 +422,7 @@ def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOut
         replaced=view.replaced,
         copies=len(shards) - view.size,
         stages=_stages(view),
-        warnings=view.row.warnings or (),
+        warnings=(*(view.row.warnings or ()), *(view.row.run_warnings or {}).values()),
     )
 
 

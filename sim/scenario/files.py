@@ -46,6 +46,7 @@ from sim.scenario.actions import (
     Revoke,
     Submit,
 )
+from sim.scenario.actions.base import PlacedAction
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.lineage import reuse_mistakes
@@ -279,7 +280,7 @@ def _check_instant(scenario: Scenario, text: str, where: str) -> None:
 def _check_hardware(scenario: Scenario) -> None:
     for index, table in enumerate(scenario.hardware or ()):
         if table == Hardware(table.nodes):
-            message = "give slots, memory_mb or speed, or a limit on storage such as blobs_max_mb"
+            message = "give slots, memory_mb or speed, or labels, or a limit such as blobs_max_mb"
             raise ScenarioError(message, f"hardware[{index}]")
 
 
@@ -380,6 +381,8 @@ def _check_action(action: Action, prefix: str) -> None:
         if text := getattr(action, field, ""):
             where = prefix + ("for" if field == "lasting" else field)
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
+    if isinstance(action, PlacedAction):
+        _check_placement(action, prefix)
     if isinstance(action, Submit):
         _check_submit(action, prefix)
     _check_own_keys(action, prefix)
@@ -387,13 +390,20 @@ def _check_action(action: Action, prefix: str) -> None:
         for key in ("add", "complete", "force"):
             if getattr(action, key):
                 raise ScenarioError(f"`{key}` applies to orbits: add `files`", prefix + key)
-    if not isinstance(action, RegionalAction) or action.over:
+    if not isinstance(action, RegionalAction | PlacedAction) or action.over:
         return
     if action.radius_km is not msgspec.UNSET:
         raise ScenarioError("a radius needs a region: add `over`", f"{prefix}radius_km")
     for key in ("nodes", "on"):
         if getattr(action, key, None) == "":
             raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
+
+
+def _check_placement(action: PlacedAction, prefix: str) -> None:
+    if action.on in ("", ()):
+        raise ScenarioError("name at least one node, or leave `on` out", f"{prefix}on")
+    if action.over and action.region:
+        raise ScenarioError("give `over` or `region`, not both", f"{prefix}region")
 
 
 def _check_own_keys(action: Action, prefix: str) -> None:
@@ -434,7 +444,6 @@ def _check_submit(job: Submit, prefix: str) -> None:
         ("rate_hz", job.rate_hz and not is_flow, "a rate needs several jobs: add `count`"),
         ("arrivals", job.arrivals and not is_flow, "arrivals need `count` and `rate_hz`"),
         ("id", job.id and is_flow, "jobs with one id are one job: remove `id` or `count`"),
-        ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
         ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
         ("partial", job.partial and not job.published, "it needs a pattern in `published`"),
         ("shards", not (job.shards or job.workflow or job.published or job.outputs_of), _NO_SHARDS),

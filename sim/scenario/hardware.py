@@ -49,6 +49,7 @@ class Computer(NamedTuple):
     """The memory that shards may reserve, in mebibytes, or 0 if it is unlimited."""
     speed: float = 1.0
     storage: Storage = Storage()
+    labels: tuple[str, ...] = ()
 
     def work_policy(self, craft: Spacecraft | None = None) -> WorkPolicy:
         """Return the policy of a node whose owner has configured this size and speed.
@@ -87,5 +88,6 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 table.memory_mb or before.memory_mb,
                 table.speed or before.speed,
                 before.storage.with_keys_of(table),
+                before.labels if table.labels is UNSET else table.labels,
             )
     return computers

@@ -1,4 +1,4 @@
-"""Selection of the satellites that are over a region, for the key `over` of timeline actions."""
+"""The key `over` of timeline actions: its region, and the satellites that are in it."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from msgspec.structs import replace
 from meshd.host.adapters.region_files import read_outline
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from protocols.errors import InputError
+from protocols.jobspec import RegionSpec
 from protocols.types import Instant
-from sim.scenario.actions import RegionalAction
+from sim.scenario.actions import RegionalAction, Serve, Submit
+from sim.scenario.actions.base import PlacedAction
 from sim.scenario.errors import at_key
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -44,16 +46,37 @@ def satellites_over(
         raise InputError(
             "bad-region", f"`members` have no orbits, so none is over {place}: {advice}"
         )
-    outline = dict(scenario.outlines or ()).get(place)
-    if outline is None:
-        place, outline = read_outline(place, radius_km, topology.folder, warn)
-    sites = positions_of(sky, at).inside(find_region(place, radius_km, outline))
+    region = _region(scenario, topology.folder, place, radius_km, warn)
+    sites = positions_of(sky, at).inside(region)
     running = frozenset(topology.names)
     names = (sky.names[site] for site in sites.tolist())
     return tuple(name for name in names if topology.is_lazy or name in running)
 
 
-def radius_of(action: RegionalAction) -> float:
+def with_region(
+    action: Submit | Serve, scenario: Scenario, folder: Path, warn: Callable[[str], None]
+) -> Submit | Serve:
+    """Return a job or a service in which `region` has replaced `over` and `radius_km`.
+
+    Raises:
+        MeshError: If the region is unknown or invalid.
+    """
+    if not action.over:
+        return action
+    region = _region(scenario, folder, action.over, radius_of(action), warn)
+    return replace(action, region=region, over=UNSET, radius_km=UNSET)
+
+
+def _region(
+    scenario: Scenario, folder: Path, place: str, radius_km: float, warn: Callable[[str], None]
+) -> RegionSpec:
+    outline = dict(scenario.outlines or ()).get(place)
+    if outline is None:
+        place, outline = read_outline(place, radius_km, folder, warn)
+    return find_region(place, radius_km, outline)
+
+
+def radius_of(action: RegionalAction | PlacedAction) -> float:
     """Return the radius of an action's region in km, which has the same default as for a job."""
     return RADIUS_KM if action.radius_km is UNSET else action.radius_km
 
@@ -61,7 +84,7 @@ def radius_of(action: RegionalAction) -> float:
 def with_outlines(
     scenario: Scenario, folder: Path, warn: Callable[[str], None] | None = None
 ) -> Scenario:
-    """Return the scenario with the polygons of its timeline's GeoJSON files in `outlines`.
+    """Return the scenario with the polygons of its actions' GeoJSON files in `outlines`.
 
     Polygons that the scenario already has are kept if their file is absent, as in a run's folder.
 
@@ -71,14 +94,15 @@ def with_outlines(
     saved = dict(scenario.outlines or ())
     outlines = {}
     regions = (
-        (radius_of(action), index, action.over)
-        for index, action in enumerate(scenario.timeline)
-        if isinstance(action, RegionalAction) and action.over
+        (radius_of(action), f"{key}[{index}].over", action.over)
+        for key in ("jobs", "timeline")
+        for index, action in enumerate(getattr(scenario, key))
+        if isinstance(action, RegionalAction | PlacedAction) and action.over
     )
-    for radius_km, index, place in sorted(regions):  # The smallest radius needs the most detail.
+    for radius_km, where, place in sorted(regions):  # The smallest radius needs the most detail.
         if place in saved and not (folder / Path(place).expanduser()).exists():
             outlines[place] = saved[place]
         elif place not in outlines:
-            with at_key(f"timeline[{index}].over"):
+            with at_key(where):
                 outlines[place] = read_outline(place, radius_km, folder, warn)[1]
     return replace(scenario, outlines=tuple(pair for pair in outlines.items() if pair[1]) or UNSET)

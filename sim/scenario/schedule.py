@@ -29,6 +29,7 @@ from sim.scenario.actions import (
     RegionalAction,
     Restart,
     Send,
+    Serve,
     Settled,
     StopModel,
     Submit,
@@ -39,7 +40,7 @@ from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import as_names, select_nodes
-from sim.scenario.regions import radius_of, satellites_over
+from sim.scenario.regions import radius_of, satellites_over, with_region
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_job
@@ -124,6 +125,8 @@ def steps_of(
     """
     at = entry.at
     action = _resolve_drawn(entry.action, topology, seed, where)
+    if isinstance(action, Submit | Serve):
+        action = _placed(action, scenario, topology.folder, where, warn)
     if isinstance(action, Submit):
         rng = rng or random_stream(seed, "arrivals", where)
         action = _with_workflow(action, scenario, topology, where) if action.workflow else action
@@ -271,6 +274,17 @@ def _pair(
     return rng.choice(pairs) if flow.arrivals == "poisson" else pairs[number % len(pairs)]
 
 
+def _placed(
+    work: Submit | Serve, scenario: Scenario, folder: Path, where: str, warn: Callable[[str], None]
+) -> Submit | Serve:
+    """Check the resolved nodes of a job or a service, and look up its region."""
+    if (count := len(work.on or ())) > FIXED_NODES_MAX:
+        message = f"a job can be confined to {FIXED_NODES_MAX} nodes, but these are {count:,}"
+        raise ScenarioError(message, f"{where}.on")
+    with at_key(f"{where}.over"):
+        return with_region(work, scenario, folder, warn)
+
+
 def _with_workflow(job: Submit, scenario: Scenario, topology: Topology, where: str) -> Submit:
     """Check a job's workflow, and return the job with its full path and its limit on cores."""
     if topology.is_lazy:
@@ -295,9 +309,6 @@ def _jobs(
     warn: Callable[[str], None],
 ) -> list[ScheduledAction]:
     """Return a step for each job that an action with resolved nodes submits from the time `at`."""
-    if job.on and len(job.on) > FIXED_NODES_MAX:
-        message = f"a job can be confined to {FIXED_NODES_MAX} nodes, but these are {len(job.on):,}"
-        raise ScenarioError(message, f"{where}.on")
     if job.count is UNSET:
         return [ScheduledAction(at, job)]
     times = _arrival_times(job, at, scenario.end, rng)

@@ -23,6 +23,7 @@ from sim.scenario.actions import (
     Positive,
     Submit,
 )
+from sim.scenario.actions.base import Labels
 
 ItemCount: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
@@ -217,6 +218,8 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     files_max_mb: Mebibytes | UnsetType = UNSET
     results_max_age: str | UnsetType = UNSET
     results_max_mb: Mebibytes | UnsetType = UNSET
+    labels: Labels | UnsetType = UNSET
+    """The labels by which a job or a service can select these nodes."""
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

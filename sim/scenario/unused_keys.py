@@ -191,7 +191,8 @@ RULES = (
     ),
     Rule(
         "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
-        " node.memory_mb hardware.slots hardware.memory_mb hardware.speed slow.speed",
+        " node.memory_mb hardware.slots hardware.memory_mb hardware.speed hardware.labels"
+        " slow.speed",
         lambda use: (
             use.mode not in WHOLE_MODES
             or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)

@@ -13,6 +13,7 @@ from meshd.base.intake.key_faults import KeyFault, shape_faults
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.host.jobfiles.validate import job_faults
 from meshd.network.files.names import name_fault
+from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.scheduler.jobs.identity import stem_of
 from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import JobView, Phase
@@ -38,6 +39,7 @@ from sim.engine.modelled_shards import (
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
 from sim.scenario.actions import Publish, Serve, Standing, Submit
+from sim.scenario.actions.base import PlacedAction
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lineage import Lineage, file_key
 from sim.scenario.modelled_files import ModelledFiles, StoreBlob, pattern_of
@@ -216,13 +218,33 @@ def _with_settings(
         verify=submit.verify,
         guardians=submit.guardians,
         priority=DEFAULT_PRIORITY if submit.priority is UNSET else submit.priority,
-        placement=PlacementSpec(nodes=tuple(map(id_of, as_names(submit.on or ())))),
+        placement=placement_of(submit, id_of),
         speculate=submit.speculate,
         publish=submit.publish,
         publish_copies=submit.publish_copies,
     )
     _refuse(job_faults(_as_real(spec)))
     return spec
+
+
+def placement_of(action: PlacedAction, id_of: Callable[[str], NodeId]) -> PlacementSpec:
+    """Return the placement constraints of a job or a service.
+
+    A GeoJSON file in `over` must have been resolved by `with_region`, as it is in a schedule.
+    """
+    region = action.region or None
+    if action.over:
+        radius_km = RADIUS_KM if action.radius_km is UNSET else action.radius_km
+        region = find_region(action.over, radius_km)
+    is_sunlight = bool(region and region.area and region.area.sunlit)
+    return PlacementSpec(
+        labels=action.labels or (),
+        operator=action.operator or "",
+        nodes=tuple(map(id_of, as_names(action.on or ()))),
+        region=None if is_sunlight else region,
+        spread=action.spread or "",
+        sunlit=is_sunlight or bool(action.sunlit),
+    )
 
 
 def check_job(submit: Submit) -> None:
@@ -232,6 +254,7 @@ def check_job(submit: Submit) -> None:
         ScenarioError: With each fault at the key of the action that causes it.
     """
     cid = cid_of(b"")
+    submit = msgspec.structs.replace(submit, over=UNSET)  # It may name a file.
     spec = _staged_job(submit, [ShardSpec(cid)] * (submit.shards or 1), cid)
     _with_settings(spec, submit, NodeId(submit.sink), NodeId)
     outline = msgspec.structs.replace(spec, shards=spec.shards[:1], stages=())

@@ -39,12 +39,17 @@ ALWAYS_USED = {
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
-    " outputs_of takes reuse changed_inputs changed_stages",
+    " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread",
+    **{
+        f"{table}region{part}": "*"
+        for table in ("", "jobs.", "timeline.")
+        for part in ("", ".area")
+    },
     "hardware": "nodes",
     "cancel": "job",
     "retry": "job lost",
     "remove": "job outputs",
-    "serve": "name turns every estimate_s program_bytes",
+    "serve": "name turns every estimate_s program_bytes on region sunlit labels operator spread",
     "publish": "name size_bytes urgent",
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"
     " release",
@@ -138,7 +143,7 @@ def test_every_key_has_a_rule_or_always_has_an_effect() -> None:
     keys = {f"{table}.{key}" for table, key in found if ALWAYS_USED.get(table) != "*"}
     used = [f"{table}.{key}" for table, own in ALWAYS_USED.items() for key in own.split()]
     ruled = {key if "." in key else f".{key}" for rule in RULES for key in rule.keys.split()}
-    assert keys == {*ruled, *used} - {"link.access.*", "node.craft.*"}, (
+    assert keys == {key for key in (*ruled, *used) if not key.endswith("*")}, (
         "add the key to RULES or to ALWAYS_USED"
     )
     assert not ruled.intersection(used)

@@ -12,6 +12,7 @@ from protocols.bounds import (
     FILE_BYTES_MAX,
     LETTER_BYTES_MAX,
 )
+from protocols.jobspec import RegionSpec
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
 """One or several node names or wildcard patterns, such as `iridium-4-*`."""
@@ -24,6 +25,8 @@ BlobSize: TypeAlias = Annotated[int, Meta(ge=1, le=BLOB_BYTES_MAX)]
 RandomDataSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
 """The size of a stream or a served model, whose every byte is generated and kept in memory."""
 MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
+Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
+Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 Arrivals: TypeAlias = Literal["periodic", "poisson"]
 """The arrival process of a flow: equal gaps, or independent exponential gaps of the same mean."""
@@ -53,6 +56,27 @@ class RegionalAction(TimedAction, frozen=True, kw_only=True):
     """
     radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
     """Distance from the region's point or outline that counts as inside; 1,000 km by default."""
+
+
+class PlacedAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of the actions that start work, with the constraints of a job's `[placement]`."""
+
+    on: NodeSelector | UnsetType = UNSET
+    """The names or patterns of the only nodes that may run the work, at most 256."""
+    over: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """The region that a node must be over during a run: a name, coordinates or a GeoJSON file."""
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
+    """Distance from the point or outline of `over` that counts as inside; 1,000 km by default."""
+    region: RegionSpec | UnsetType = UNSET
+    """A region as a table, instead of `over`. It may move, or be fixed in the sky."""
+    sunlit: bool | UnsetType = UNSET
+    """Whether a node must be in full sunlight during a run."""
+    labels: Labels | UnsetType = UNSET
+    """The labels that a node must all have. `[[hardware]]` gives labels to nodes."""
+    operator: Label | UnsetType = UNSET
+    """The operator that must have certified a node, such as `operator-0`."""
+    spread: Literal["planes", "operators"] | UnsetType = UNSET
+    """Whether shards are spread over orbital planes or over operators."""
 
 
 class NodeAction(RegionalAction, frozen=True, kw_only=True):

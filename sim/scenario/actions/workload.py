@@ -22,6 +22,7 @@ from sim.scenario.actions.base import (
     MemorySize,
     NodeSelector,
     PayloadSize,
+    PlacedAction,
     Positive,
     RandomDataSize,
     RegionalAction,
@@ -74,7 +75,7 @@ class Post(TimedAction, frozen=True, kw_only=True, tag="post"):
     """Time after which a letter expires if it has not arrived."""
 
 
-class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
+class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     """An action that submits a job of equal shards at node `from`, with results sent to node `to`.
 
     The job has `stages` stages of `shards` shards each. A shard of a later stage takes as input the
@@ -124,8 +125,6 @@ class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
 
     It cannot be combined with `varying`.
     """
-    on: NodeSelector | UnsetType = UNSET
-    """The names or patterns of the only nodes that may run the job's shards, at most 256."""
     count: Annotated[int, Meta(ge=0, le=1_000_000)] | UnsetType = UNSET
     """Number of such jobs, which arrive at `rate_hz` from the time of the action.
 
@@ -207,7 +206,7 @@ class Remove(_JobAction, frozen=True, kw_only=True, tag="remove"):
     """Whether the job's published outputs are removed too, on all their holders."""
 
 
-class Serve(TimedAction, frozen=True, kw_only=True, tag="serve"):
+class Serve(PlacedAction, frozen=True, kw_only=True, tag="serve"):
     """An action that starts a stateful service, managed by the node `from`.
 
     The service runs `turns` times, at the interval `every`. Each turn computes the next state from
