@@ -43,8 +43,11 @@ FOLDER_VARIABLE = "MESHD_OPERATOR"
 BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
 
-_NAMES_SHOWN = 10
-"""Number of nodes or tokens that a warning names before it counts the rest."""
+_LATER_NUMBER = re.compile(r"already has (?:statement|list) (\d+)")
+"""The words of "stale-record" and "stale-revocations" that give the number that the mesh has.
+
+A daemon of release 0.6.0 reports that number nowhere else.
+"""
 
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""
@@ -264,16 +267,16 @@ def publish_statements(
         try:
             publish_records(client, authority.sign_statements(batch, now, ttl_ns))
         except MeshError as error:
-            later = re.search(r"already has statement (\d+)", error.message)
-            if error.code != "stale-record" or later is None:
+            if not (later := later_sequence(error)):
                 raise
-            publish_records(client, authority.sign_statements(batch, now, ttl_ns, int(later[1])))
+            publish_records(client, authority.sign_statements(batch, now, ttl_ns, later))
 
 
-def abridged(names: list[str]) -> str:
-    """Join the first few names for a message, and count the rest."""
-    more = f" and {len(names) - _NAMES_SHOWN} more" if names[_NAMES_SHOWN:] else ""
-    return ", ".join(names[:_NAMES_SHOWN]) + more
+def later_sequence(error: MeshError) -> int:
+    """Return the sequence number that made a daemon refuse a record, or 0 for any other error."""
+    is_stale = error.code in ("stale-record", "stale-revocations")
+    found = _LATER_NUMBER.search(error.message) if is_stale else None
+    return int(found[1]) if found else 0
 
 
 def show(operator: Folder = None, at: At = None, json: Json = False) -> None:

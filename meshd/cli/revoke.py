@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.base.names import fold
+from meshd.base.names import fold, some_names
 from meshd.cli.operator import (
     ID_BYTES_MAX,
     At,
     Folder,
-    abridged,
     folder_of,
     instant_of,
     publish_records,
@@ -126,7 +125,7 @@ def _find_node(folder: Path, text: str, home: Path | None) -> str | None:
     if len(nodes) > 1 or (nodes and tokens):
         choices = [*(f"node {node}" for node in nodes), *(f"token {token}" for token in tokens)]
         message = f"{text!r} is ambiguous, so nothing was revoked"
-        raise InputError("ambiguous-node", f"{message}; give an id: {abridged(choices)}")
+        raise InputError("ambiguous-node", f"{message}; give an id: {some_names(choices)}")
     if named and not (nodes or tokens):
         message = f"the node {text} has no certificate from the operator in {folder}"
         advice = "give its operator with --operator, or its id if a copy of the folder signed it"
@@ -152,7 +151,7 @@ def _revoke_tokens(
     if outdated:
         print_warning(
             "nodes of release 0.5.0 or earlier still accept a revoked token; "
-            f"upgrade {abridged(outdated)}"
+            f"upgrade {some_names(outdated)}"
         )
     if json:
         rows = [{"id": token.id, "name": token.name} for token in tokens]
@@ -220,4 +219,4 @@ def _record_revoked(folder: Path, tokens: list[IssuedToken], now: Instant) -> No
     users = {token.user or token.id for token in tokens}
     valid = [each for each in read_tokens(folder) if each.state(now) == "issued"]
     if others := [each.id for each in valid if each.user in users]:
-        print_warning(f"other tokens of the same user stay valid: {abridged(others)}")
+        print_warning(f"other tokens of the same user stay valid: {some_names(others)}")

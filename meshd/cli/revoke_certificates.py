@@ -6,12 +6,12 @@ and revocations the mesh has, and merges them with those of the folder.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from meshd.cli.operator import abridged, node_in, publish_records
+from meshd.base.names import some_names
+from meshd.cli.operator import later_sequence, node_in, publish_records
 from meshd.client.connection import Client
 from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSerial
 from meshd.host.adapters.address import in_base58
@@ -24,9 +24,6 @@ from protocols.types import Instant, NodeId
 
 ATTEMPTS_MAX = 3
 """Number of times that a revocation list is signed, if the daemon turns out to have a later one."""
-
-_LATER_LIST = re.compile(r"already has list (\d+)")
-"""The words of "stale-revocations", in which alone release 0.6.0 reports the number of its list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +109,8 @@ def _publish(client: Client, signed: SignedRevocations, view: _MeshView) -> int:
     try:
         publish_records(client, [*statements, signed.listed])
     except MeshError as error:
-        if error.code == "stale-revocations" and (later := _LATER_LIST.search(error.message)):
-            return int(later[1])
+        if later := later_sequence(error):
+            return later
         raise
     return 0
 
@@ -128,7 +125,7 @@ def _warn_of_cut_off(client: Client, nodes_before: list[dict[str, Any]]) -> None
     rows = client.get("/v1/nodes")
     if cut_off := [row["name"] for row in rows if row["node"] in before and not row["reachable"]]:
         print_warning(
-            f"the only path to {abridged(cut_off)} led through a revoked node, which "
+            f"the only path to {some_names(cut_off)} led through a revoked node, which "
             "may still be trusted there; give that part of the mesh another link with "
             "`meshd connect`, or run this command again at one of its daemons"
         )
@@ -143,8 +140,9 @@ def _warn_of_earlier_releases(
     others = (row for row in view.certificates if row["node"] not in revoked)
     if twins := [row["name"] for row in others if row["serial"] in serials]:
         print_warning(
-            f"the same serial number was also issued to {abridged(twins)}, which nodes of release "
-            "0.6.0 or earlier refuse too; replace that certificate with `meshd operator sign`"
+            f"the same serial number was also issued to {some_names(twins)}, which nodes of "
+            "release 0.6.0 or earlier refuse too; replace that certificate with "
+            "`meshd operator sign`"
         )
     remaining = (row for row in nodes if row["node"] not in revoked and row["state"] != "left")
     is_final = abilities.FINAL_REVOCATION.is_among
@@ -156,5 +154,5 @@ def _warn_of_earlier_releases(
     elif outdated := [row["name"] for row in remaining if not is_final(row["features"])]:
         print_warning(
             "nodes of release 0.6.0 or earlier enforce only the latest revocation list, which an "
-            f"older copy of the operator's folder can replace; upgrade {abridged(outdated)}"
+            f"older copy of the operator's folder can replace; upgrade {some_names(outdated)}"
         )

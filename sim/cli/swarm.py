@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from meshd.base.names import some_names
 from meshd.cli.output import Json, print_fields, write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
@@ -301,12 +302,7 @@ def _show_pairs(unmet: dict[str, list[str]]) -> None:
     total = sum(1 for _ in all_pairs())
     print_line(f"pairs of capability and fault that never met: {count:,} of {total:,}")
     if unmet:
-        print_fields([(capability, _abridged(faults)) for capability, faults in unmet.items()])
-
-
-def _abridged(faults: list[str]) -> str:
-    more = len(faults) - FAULTS_LISTED
-    return ", ".join(faults[:FAULTS_LISTED]) + (f" and {more} more" if more > 0 else "")
+        print_fields([(name, some_names(faults, FAULTS_LISTED)) for name, faults in unmet.items()])
 
 
 def _as_json(
