@@ -101,6 +101,7 @@ from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
 from meshd.core.holds import OwnerKind as OwnerKind
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
+from meshd.core.requests import RequestAnswered, RequestMade
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
@@ -159,6 +160,7 @@ Event: TypeAlias = (
     | RollCallModelled
     | LetterPosted
     | LetterTaken
+    | RequestMade
     | JobSubmitted
     | JobCancelled
     | JobForgotten
@@ -236,6 +238,7 @@ Effect: TypeAlias = (
     | LetterKept
     | LetterSettled
     | LetterArrived
+    | RequestAnswered
     | FileAdded
     | FileRemoved
     | FilesWanted

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ServiceWanted
+from meshd.node.requests.dispatcher import PerformedEvent
 from meshd.scheduler.jobs.ledger import Submitter, UsageLedger
 from meshd.scheduler.jobs.scheduler import Scheduler
 
@@ -26,6 +27,8 @@ class Accounting:
         self.ledger = UsageLedger(scheduler)
         self._submitters: dict[int, Submitter] = {}
         """The submitter of each waiting event by its identity, since two events may be equal."""
+        self.requesters: dict[int, Submitter] = {}
+        """The submitter of each unanswered request, by the request's id."""
 
     def attributed(self, event: Event) -> Event:
         """Return the event to post on behalf of the current task, and remember its submitter.
@@ -39,6 +42,11 @@ class Accounting:
             self._submitters[id(event)] = submitter
         return event
 
-    def rows_for(self, event: Event, effects: list[Effect]) -> list[Persist]:
+    def rows_for(
+        self, event: Event, effects: list[Effect], performed: tuple[PerformedEvent, ...] = ()
+    ) -> list[Persist]:
         """Return the ledger's rows that must be committed with the effects of an event."""
+        for request, change, caused in performed:
+            if isinstance(change, JobSubmitted | JobRetried):
+                self.ledger.open_entry(caused, self.requesters.get(request.id, OWNER))
         return self.ledger.observe(event, effects, self._submitters.pop(id(event), OWNER))

@@ -7,12 +7,18 @@ the context, as soon as the links are open.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, TypeVar
 
+from msgspec.structs import replace
+
+from meshd.core.answers import RequestRefusal, RequestResult
+from meshd.core.requests import HostFacts, RequestCaller, UserRequest
+from meshd.daemon.access.decision import current_principal
 from meshd.daemon.access.owners import Owners
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.driver import Driver
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.lattice_searches import LatticeSearches
@@ -30,7 +36,9 @@ from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.node.node import Node
 from protocols.errors import MeshError
 from protocols.record import Verifier
-from protocols.types import Duration, Instant, NodeId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId
+
+_Result = TypeVar("_Result", bound=RequestResult)
 
 LightDelay: TypeAlias = Literal["none", "held", "carried"]
 """How the light travel time of a link is applied to its frames.
@@ -77,6 +85,63 @@ class DaemonContext:
     """A callback that asks the daemon to drain and then shut down."""
     lattice: LatticeSearches | None = None
     """The lattice that the node is in, or None if it routes by contact plans."""
+
+    @property
+    def caller(self) -> RequestCaller:
+        """The party whose request the current task serves."""
+        principal = current_principal.get()
+        return RequestCaller(
+            user=current_submitter.get().user,
+            is_owner=principal.is_owner,
+            is_client=bool(principal.client),
+            sees_all=principal.sees_all,
+        )
+
+    @property
+    def facts(self) -> HostFacts:
+        """The facts about this host that are the same for every request."""
+        return HostFacts(
+            has_orbits=self.plan_source is not None,
+            refuses_commands=self.sandbox.enforcement.commands == "refused",
+            user_names=self.owners.names,
+        )
+
+    def facts_for(self, cids: Iterable[Cid] = (), size: int = 0) -> HostFacts:
+        """Return the facts for new work that needs these blobs, and `size` bytes on the disk."""
+        missing = tuple(cid for cid in dict.fromkeys(cids) if not self.blobs.has(cid))
+        facts = replace(self.facts, missing_blobs=missing)
+        try:
+            self.check_store(size)
+        except MeshError as error:
+            return replace(facts, store_refusal=RequestRefusal.from_error(error))
+        return facts
+
+    async def ask(
+        self,
+        body: UserRequest,
+        result: type[_Result],
+        facts: HostFacts | None = None,
+        about: str | None = None,
+    ) -> _Result:
+        """Make a request of the node on behalf of the current task, and return its result.
+
+        Args:
+            result: The type of the result.
+            facts: The result of `facts_for`, if the request starts work.
+            about: The id of a job that the request needs. A refusal may name who has removed it.
+
+        Raises:
+            MeshError: The node's refusal, or "not-stored" as in `Driver.submit`.
+        """
+        by = self.node.scheduler.removals.log.find(JobId(about)) if about else None
+        name = self.owners.name_of(by.user) if by else None
+        names = {by.user: name} if by and by.user and name else {}
+        facts = replace(facts or self.facts, user_names=names)
+        outcome = await self.driver.request(body, self.caller, facts)
+        if isinstance(outcome, RequestRefusal):
+            raise outcome.as_error()
+        assert isinstance(outcome, result)
+        return outcome
 
     def check_store(self, size: int = 0) -> None:
         """Check that the store can accept new work of `size` bytes.

@@ -2,8 +2,8 @@
 
 The node is a sans-I/O state machine and never blocks. `Driver` does all the waiting for it and
 commits its rows to the store in order. Other tasks use the driver to wait for a notification
-(`subscribe`), for a command to become durable (`submit`), or for a condition on the node's state
-(`wait_until`).
+(`subscribe`), for the answer to a user's request (`request`), for an event to become durable
+(`submit`), or for a condition on the node's state (`wait_until`).
 """
 
 from __future__ import annotations
@@ -46,6 +46,8 @@ from meshd.core import (
     PlanLoaded,
     ReleaseBlob,
     ReportJob,
+    RequestAnswered,
+    RequestMade,
     RunShard,
     SendFrame,
     ShardFinished,
@@ -54,11 +56,13 @@ from meshd.core import (
     StoreChanged,
     TimerFired,
 )
+from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.clock import ClockStepped
 from meshd.core.commits import Row, split_commit
 from meshd.core.ports import BlobPort, ClockPort, LinkPort, StoreBlocked, StorePort, WorkerPort
+from meshd.core.requests import HEALTHY_HOST, NODE_OWNER, HostFacts, RequestCaller, UserRequest
 from meshd.core.storage import DAMAGED
-from meshd.daemon.accounting import Accounting
+from meshd.daemon.accounting import Accounting, current_submitter
 from meshd.daemon.delayed_acks import DelayedAcks
 from meshd.host.adapters.threads import run_in_thread
 from meshd.network.blobs.disk_effects import (
@@ -106,6 +110,9 @@ EFFECT_BYTES = 256
 
 NOTIFICATIONS_MAX = 1_024
 """Maximum number of notifications queued for one subscriber; further ones are dropped."""
+
+_UNDECIDED = ("time-out", "outcome-unknown", "withdrawn")
+"""The codes of the refusals that can follow a change which is not on the disk yet."""
 
 Reported: TypeAlias = (
     ReportJob
@@ -230,6 +237,8 @@ class Driver:
         self._damaged_in_batch: set[Cid] | None = None
         """The blobs reported as damaged while the disk thread works, or None while it is idle."""
         self._stepped_ns: Duration | None = None
+        self._askers: dict[int, trio.MemorySendChannel[RequestResult | RequestRefusal]] = {}
+        """The channel on which a task awaits the answer to each request, by the request's id."""
 
     def post(self, event: Event) -> None:
         """Queue an event for the node and return at once. Events are handled in posting order."""
@@ -280,6 +289,28 @@ class Driver:
         await self.wait_until(lambda: self._taken >= number)
         await self.wait_for_commits()
 
+    async def request(
+        self, body: UserRequest, caller: RequestCaller = NODE_OWNER, facts: HostFacts = HEALTHY_HOST
+    ) -> RequestResult | RequestRefusal:
+        """Post a user's request and return the node's answer. This can fail as `submit` does.
+
+        The request is posted before any other task runs. Cancelling the call does not withdraw it.
+        """
+        key = self._posted
+        self._askers[key], answers = trio.open_memory_channel[RequestResult | RequestRefusal](1)
+        self.accounting.requesters[key] = current_submitter.get()
+        self.post(RequestMade(key, body, caller, facts))
+        outcome = None
+        while outcome is None:
+            with trio.move_on_after(STORE_TIMEOUT_S):
+                outcome = await answers.receive()
+            if outcome is None:
+                self._check_stored()
+        # A timeout says too little if a blocked store has held back what the request changed.
+        if isinstance(outcome, RequestResult) or outcome.code in _UNDECIDED:
+            await self.wait_for_commits()
+        return outcome
+
     async def wait_for_submissions(self) -> None:
         """Wait until no submission or retry is queued, so that the node shows all of its jobs.
 
@@ -293,11 +324,12 @@ class Driver:
         """Wait until the node's present state is on disk. This can fail as `submit` does."""
         commits = self._commits_begun
         while not await self.wait_until(lambda: self._commits_done >= commits, STORE_TIMEOUT_S):
-            if self.store_blocked is not None:
-                waits = (
-                    "The request waits in memory, and is carried out unless the daemon stops first"
-                )
-                raise MeshError("not-stored", f"{self.store_blocked.message}. {waits}")
+            self._check_stored()
+
+    def _check_stored(self) -> None:
+        if self.store_blocked is not None:
+            waits = "The request waits in memory, and is carried out unless the daemon stops first"
+            raise MeshError("not-stored", f"{self.store_blocked.message}. {waits}")
 
     async def wait_until(self, holds: Callable[[], bool], within_s: float = math.inf) -> bool:
         """Wait until a condition on the node's state is true, and return whether it is.
@@ -476,7 +508,8 @@ class Driver:
             self.journal.end(effects)
         if isinstance(event, FrameReceived):
             effects = self._acks.hold(event, effects, now)
-        self._perform([*effects, *self.accounting.rows_for(event, effects)])
+        rows = self.accounting.rows_for(event, effects, self.node.requests.performed)
+        self._perform([*effects, *rows])
 
     # --- effects --------------------------------------------------------------------------------
 
@@ -611,6 +644,10 @@ class Driver:
                 self._notify(effect)
             case SkyVersionsHeld():
                 ports.on_versions(effect)
+            case RequestAnswered(id=key, outcome=outcome):
+                self.accounting.requesters.pop(key, None)
+                if asker := self._askers.pop(key, None):
+                    asker.send_nowait(outcome)
             case report if isinstance(report, _REPORTED):
                 self._notify(report)
             case _:

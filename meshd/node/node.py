@@ -65,6 +65,7 @@ from meshd.network.retries import RETURN_TOPICS, RetryQueue
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.last_date import last_date
+from meshd.node.requests.dispatcher import RequestDispatcher
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import (
     HOLDERS,
@@ -260,6 +261,7 @@ class Node:
         self.letters = Letters(me, self.router, _peek_seed(rng))
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
+        self.requests: RequestDispatcher = RequestDispatcher(self, self._perform)
         self._machines = self._all_machines()
         self._retry_queues = self._all_retry_queues()
         self._earliest: Instant | None = None
@@ -366,6 +368,7 @@ class Node:
             self.health,
             self.recovery,
             self.predecessors,
+            self.requests,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -427,6 +430,7 @@ class Node:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
+        self.requests.performed = ()
         steady = self.router.steady
         if type(event) is ClockStepped:  # Nothing may read the steady clock before it knows.
             steady.on_step(event.by_ns, now)
@@ -443,6 +447,8 @@ class Node:
             effects = moves + self._deliver(replace(event, rows=rows), now)
         else:
             effects = self._deliver(event, now)
+        if self.requests.open:
+            effects += self.requests.advance(effects, now)
         while self.blobs.holds.changed and self._subscribers[HoldsChanged]:
             effects += self._deliver(HoldsChanged(), now)
         if self._touched & _ROOM_PARTS:
@@ -457,6 +463,13 @@ class Node:
         if now >= steady.save_at or (self._commits and now >= steady.stale_at):
             effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
+
+    def _perform(self, event: Event, now: Instant) -> list[Effect]:
+        """Handle an event that a request has yielded, as a part of the present one."""
+        effects = self._deliver(event, now)
+        if type(event) in _CHANGE_PRESENCE:
+            effects += self._publish_presence(cast(_PresenceChange, event), now)
+        return effects
 
     def _save_clock(self, now: Instant) -> Persist:
         """Return the write of the steady clock, and reread all deadlines if its probation ends."""

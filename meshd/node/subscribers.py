@@ -75,6 +75,7 @@ from meshd.core import (
     RenewalWanted,
     ReplicaLoadChanged,
     ReportJob,
+    RequestMade,
     RetirementsChanged,
     RollCallModelled,
     RosterLoaded,
@@ -154,7 +155,8 @@ class Part(IntEnum):
     HEALTH = 20
     RECOVERY = 21
     PREDECESSORS = 22
-    ROLL_CALLS = 23
+    REQUESTS = 23
+    ROLL_CALLS = 24
     """This machine comes last, because only some nodes have it."""
 
 
@@ -206,7 +208,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     AddressesChanged: (Part.NEIGHBOURS,),
     SkyRulesChanged: (Part.NEIGHBOURS,),
     ModelsChanged: (),  # It changes only the presence, which the node republishes.
-    ClockStepped: (),  # It changes only the steady clock, which the node keeps.
+    ClockStepped: (Part.REQUESTS,),  # The node itself tells the steady clock.
     StoreChanged: (Part.LETTERS, Part.HEALTH),
     Draining: (Part.FORWARDER, Part.SCHEDULER),
     DrainChanged: (Part.FORWARDER, Part.SCHEDULER),
@@ -378,6 +380,8 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     OriginalsChanged: (Part.FILES,),
     FileAdded: (Part.STANDING_MEMBER,),
     FilesWanted: (Part.LISTINGS,),
+    # The requests of users, which reach the other machines as the events below.
+    RequestMade: (Part.REQUESTS,),
     # Jobs and their shards.
     JobSubmitted: (Part.SCHEDULER,),
     JobCancelled: (Part.SCHEDULER,),

@@ -127,10 +127,10 @@ class PacketNode(Node):
             self.config.node, self.router, self.neighbours, whole.encryption, whole.learning.seed
         )
         self._machines = self._all_machines()
-        self._use_only((*self._needed(), Part.ECHO))
+        self._use_only((*self._needed(), Part.ECHO, Part.REQUESTS))
 
     def _needed(self) -> tuple[Part, ...]:
-        """Return the state machines to keep, besides the one that answers pings.
+        """Return the state machines to keep, besides those that answer pings and requests.
 
         The scheduler is included because it publishes a load beacon after a restart.
         """

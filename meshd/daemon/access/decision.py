@@ -31,6 +31,12 @@ class Principal:
     is_owner: bool = False
     """Whether it can open the control socket, and so may do everything."""
 
+    @property
+    def sees_all(self) -> bool:
+        """Whether a request of it that has been allowed covers the objects of every user."""
+        # A libp2p client names one job by its full id, on which `decide` has ruled.
+        return bool(self.is_owner or self.client or self.rights & _FOR_ALL_USERS)
+
 
 DAEMON_OWNER = Principal(is_owner=True)
 """The principal of the requests that arrive on the control socket."""
@@ -110,9 +116,7 @@ def is_visible(user: str | None) -> bool:
     Handlers use this to select among many objects, as for a listing.
     """
     principal = current_principal.get()
-    if principal.is_owner or principal.client or principal.rights & _FOR_ALL_USERS:
-        return True  # A libp2p client names one job by its full id, on which `decide` has ruled.
-    return _owns(principal, OwnedObject("", user))
+    return principal.sees_all or _owns(principal, OwnedObject("", user))
 
 
 def _owns(principal: Principal, target: OwnedObject) -> bool:

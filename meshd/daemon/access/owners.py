@@ -68,6 +68,11 @@ class Owners:
         advice = "stop them, and let their users start them again"
         self._saved = self._file.restore(loss, advice) or _Saved()
 
+    @property
+    def names(self) -> dict[str, str]:
+        """The known names of users and tokens, by their ids."""
+        return self._saved.names
+
     def name_of(self, user: str | None) -> str | None:
         """Return the name of the user or the token with this id, or None if none is known."""
         return self._saved.names.get(user or "")

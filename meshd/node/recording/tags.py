@@ -24,6 +24,8 @@ TAGS: dict[type, str] = {
     core.RetirementsChanged: "RetirementsChanged",
     core.LetterPosted: "LetterPosted",
     core.LetterTaken: "LetterTaken",
+    core.RequestMade: "RequestMade",
+    core.RequestAnswered: "RequestAnswered",
     core.JobSubmitted: "JobSubmitted",
     core.JobCancelled: "JobCancelled",
     core.JobForgotten: "JobForgotten",

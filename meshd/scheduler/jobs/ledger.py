@@ -248,7 +248,7 @@ class UsageLedger:
             submitter: The party that caused the event. It matters only if that starts a job.
         """
         if isinstance(event, (JobSubmitted, JobRetried)):  # A union would be built for each event.
-            self._open(effects, submitter)
+            self.open_entry(effects, submitter)
         elif isinstance(event, Started):
             for account in list(self._accounts.values()):
                 self._review(account)
@@ -261,7 +261,7 @@ class UsageLedger:
             return self._take_writes()
         return []
 
-    def _open(self, effects: list[Effect], submitter: Submitter) -> None:
+    def open_entry(self, effects: list[Effect], submitter: Submitter) -> None:
         """Start an entry for the job whose row is among `effects`. A refused job has no row."""
         keys = (each.key for each in effects if isinstance(each, Persist) and each.value)
         key = next((key for key in keys if key.startswith(JOB_ROW.prefix)), None)

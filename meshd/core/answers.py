@@ -1,0 +1,34 @@
+"""The two ways in which a user's request can end: with a result, or with a refusal."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from protocols.errors import InputError, MeshError, NotFound
+
+
+class RequestResult(msgspec.Struct, frozen=True, kw_only=True, tag="Done"):
+    """The result of a request that the node has performed. Subclasses add their own fields."""
+
+    warnings: tuple[str, ...] = ()
+
+
+class RequestRefusal(msgspec.Struct, frozen=True, tag="Refused"):
+    """A `MeshError` as data, which can be recorded and compared."""
+
+    code: str
+    message: str
+    cause: Literal["state", "input", "name"] = "state"
+    """What is at fault: "input" stands for an `InputError`, and "name" for `NotFound`."""
+
+    @classmethod
+    def from_error(cls, error: MeshError) -> RequestRefusal:
+        if isinstance(error, NotFound):
+            return cls(error.code, error.message, "name")
+        return cls(error.code, error.message, "input" if isinstance(error, InputError) else "state")
+
+    def as_error(self) -> MeshError:
+        kind = {"state": MeshError, "input": InputError, "name": NotFound}[self.cause]
+        return kind(self.code, self.message)

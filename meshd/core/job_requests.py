@@ -1,0 +1,104 @@
+"""The requests that users make about jobs, and their results. Recordings store the tags."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from meshd.core.answers import RequestRefusal, RequestResult
+from protocols.types import Cid, JobId, NodeId
+
+
+class StartPrediction(msgspec.Struct, frozen=True):
+    """What the orbits say about a job's start. The search takes too long for one event."""
+
+    warnings: tuple[str, ...] = ()
+    refusal: RequestRefusal | None = None
+
+
+class JobSubmission(msgspec.Struct, frozen=True, tag="JobSubmission"):
+    """A request to start a job. Its result is a `JobAdmitted`."""
+
+    job: str
+    """The id that the user chose, or a random one."""
+    spec: bytes
+    """The `protocols.jobspec.JobSpec`, encoded as msgpack, with each node given by its id."""
+    is_named: bool = False
+    """Whether the user chose the id, which makes the request idempotent."""
+    input_names: tuple[str, ...] = ()
+    strict_s: float | None = None
+    """Time after which the job is withdrawn unless it is durable, or None to accept it anyway."""
+    warnings: tuple[str, ...] = ()
+    """The client's warnings about the job's inputs, which are stored with the job."""
+    prediction: StartPrediction = StartPrediction()
+
+
+class JobRetry(msgspec.Struct, frozen=True, tag="JobRetry"):
+    """A request to run an ended job's shards that lack a result. Its result is a `JobAdmitted`."""
+
+    job: str
+    """The job's id, a unique prefix of it, or its identity."""
+    prediction: StartPrediction = StartPrediction()
+
+
+class JobCancellation(msgspec.Struct, frozen=True, tag="JobCancellation"):
+    """A request to cancel a running job. Its result is a `JobStopped`."""
+
+    job: str
+    """The job's id, a unique prefix of it, or its identity."""
+
+
+class JobDeletion(msgspec.Struct, frozen=True, tag="JobDeletion"):
+    """A request to remove an ended job and its results. Its result is a `JobsDeleted`."""
+
+    job: str | None
+    """The job's id, a unique prefix or its identity, or None for all of the caller's ended jobs."""
+    outputs: bool = False
+    """Whether the holders of the one job's published outputs remove those too."""
+    force: bool = False
+    """Whether to remove the one job although this node cannot tell that it has ended."""
+
+
+JobRequest: TypeAlias = JobSubmission | JobRetry | JobCancellation | JobDeletion
+"""Any request about a job."""
+
+
+class JobAdmitted(RequestResult, frozen=True, tag="JobAdmitted"):
+    """The result of a submission or a retry."""
+
+    job: JobId
+    """The identity of the job's latest attempt."""
+    existing: bool = False
+    """Whether the submission has repeated an earlier one, and so has started nothing."""
+
+
+class JobStopped(RequestResult, frozen=True, tag="JobStopped"):
+    """The result of a cancellation: the job has ended, though it may have completed first."""
+
+    job: JobId
+    """The identity of the attempt that has ended."""
+
+
+class DeletedJob(msgspec.Struct, frozen=True):
+    """What the removal of one job has deleted, and which nodes have yet to confirm it."""
+
+    job: JobId
+    """The job's identity."""
+    name: str
+    """The job's id as its user knows it."""
+    results: int
+    """Number of results that were deleted on this node."""
+    blobs: tuple[Cid, ...]
+    """The blobs of those results."""
+    pending: tuple[NodeId, ...] = ()
+    output_holders: tuple[NodeId, ...] = ()
+    """The nodes that were told to remove the job's published outputs."""
+    outputs_kept_by: tuple[NodeId, ...] = ()
+    """The holders of outputs that belong to other operators, and so keep them."""
+
+
+class JobsDeleted(RequestResult, frozen=True, tag="JobsDeleted"):
+    """The result of a removal."""
+
+    jobs: tuple[DeletedJob, ...]
