@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from typing import Protocol, TypeAlias
 
+from meshd.core.archive import JobsWanted, ReadRows, RowsRead
 from meshd.core.clock import ClockStepped
 from meshd.core.effects import (
     CloseBlob,
@@ -188,6 +189,8 @@ Event: TypeAlias = (
     | BlobOpened
     | BlobLoaded
     | OutputsResolved
+    | JobsWanted
+    | RowsRead
     | PieceWritten
     | BlobKept
     | BlobsHeld
@@ -227,6 +230,7 @@ Effect: TypeAlias = (
     | RecallOutput
     | ReadBlob
     | LoadBlob
+    | ReadRows
     | OutputsResolved
     | WriteBlob
     | ReleaseBlob

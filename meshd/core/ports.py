@@ -60,12 +60,14 @@ class StorePort(Protocol):
     """The node's durable key-value store.
 
     `load` returns all rows. `commit` returns once its rows are on disk, or raises `StoreBlocked`.
+    `read` returns the sound rows among some keys, and may raise that too.
     """
 
     damaged_keys: list[str]
     """The keys of the rows that the latest `load` has set aside, because they were damaged."""
 
     def load(self) -> tuple[tuple[str, bytes], ...]: ...
+    async def read(self, keys: tuple[str, ...]) -> dict[str, bytes]: ...
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None: ...
 
 

@@ -44,10 +44,12 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     PlanLoaded,
+    ReadRows,
     ReleaseBlob,
     ReportJob,
     RequestAnswered,
     RequestMade,
+    RowsRead,
     RunShard,
     SendFrame,
     ShardFinished,
@@ -224,6 +226,8 @@ class Driver:
         self._progress = trio.lowlevel.ParkingLot()
         """Tasks in `wait_until`, which are woken after events are handled or rows committed."""
         self._uncommitted: list[list[Effect]] = []
+        self._committing: list[list[Effect]] = []
+        """The entries of `_uncommitted` that the present commit has taken."""
         self._commits_begun = self._commits_done = 0
         self._to_commit = trio.Event()
         self._disk_queue: list[DiskEffect] = []
@@ -560,17 +564,36 @@ class Driver:
     async def _commit_waiting(self, commit: Callable[[list[Row]], Awaitable[None]]) -> None:
         """Write all pending rows as one group commit, then perform the effects deferred to it."""
         size = self._uncommitted_bytes
-        waiting = self._uncommitted
+        waiting = self._committing = self._uncommitted
         self._uncommitted = []
         self._to_commit = trio.Event()
         commits = [split_commit(effects) for effects in waiting]
         await commit([row for rows, _ in commits for row in rows])
+        self._committing = []
         self._uncommitted_bytes -= size
         self._announce_room()
         for _, behind in commits:
             self._perform(behind)
         self._commits_done += len(waiting)
         self._progress.unpark_all()
+
+    async def read_rows(self, keys: tuple[str, ...]) -> RowsRead:
+        """Read rows as the node has last written them, which works on a full disk too.
+
+        Raises:
+            MeshError: As `StorePort.read` does.
+        """
+        pending = (*self._committing, *self._uncommitted)
+        written = dict(row for effects in pending for row in split_commit(effects)[0])
+        stored = await self.ports.store.read(keys)
+        return RowsRead(tuple((key, written.get(key, stored.get(key))) for key in keys))
+
+    async def _read_for_node(self, keys: tuple[str, ...]) -> None:
+        """Answer a `ReadRows`, retrying for as long as the store is blocked."""
+        while True:
+            with suppress(StoreBlocked):
+                return self.post(await self.read_rows(keys))
+            await trio.sleep(RETRY_COMMIT_S)
 
     async def _run_disk_loop(self) -> None:
         """Run the loop that reads, writes and hashes blobs in a thread, one batch at a time."""
@@ -622,6 +645,8 @@ class Driver:
             case for_disk if isinstance(for_disk, DISK_EFFECTS):
                 self._disk_queue.append(for_disk)
                 self._disk_wakeup.set()
+            case ReadRows(keys=keys):
+                self._start_task(self._read_for_node, keys)
             case FindPath():
                 self._start_task(self._find_path, effect)
             case PayloadOffered():

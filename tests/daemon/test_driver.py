@@ -73,6 +73,9 @@ class Stub:
     def load(self) -> tuple[tuple[str, bytes], ...]:
         return ()
 
+    async def read(self, keys: tuple[str, ...]) -> dict[str, bytes]:
+        return {}
+
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None:
         await self.gate.wait()
         self.commits.append(rows)

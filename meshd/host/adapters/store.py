@@ -102,6 +102,24 @@ class Store:
                 "store-failed", f"cannot read {self.path}: {_advised(error)}"
             ) from error
 
+    async def read(self, keys: tuple[str, ...]) -> dict[str, bytes]:
+        """Return the committed rows with these keys, except those that fail their checksums.
+
+        Raises:
+            StoreBlocked: The read can be retried.
+            MeshError: "store-failed" if the database is damaged.
+        """
+        self.open()
+        async with self._writing:
+            assert self._connection is not None
+            try:
+                with trio.CancelScope(shield=True):  # The thread must not outlast the lock.
+                    rows = await run_in_thread(_select, self._connection, keys)
+            except (sqlite3.Error, MemoryError) as error:
+                failure = MeshError("store-failed", f"cannot read {self.path}: {_advised(error)}")
+                raise self._temporary_failure(error) or failure from error
+        return rows
+
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None:
         """Write rows atomically, and return once they are on disk.
 
@@ -187,6 +205,18 @@ class _Batch:
         self.rows: list[tuple[str, bytes | None]] = []
         self.done = False
         self.blocked: StoreBlocked | None = None
+
+
+def _select(connection: sqlite3.Connection, keys: tuple[str, ...]) -> dict[str, bytes]:
+    rows: dict[str, bytes] = {}
+    query = "SELECT key, CAST(value AS BLOB), CAST(checksum AS INTEGER) FROM rows WHERE key IN"
+    for at in range(0, len(keys), _VARIABLES_MAX):
+        some = keys[at : at + _VARIABLES_MAX]
+        marks = ",".join("?" * len(some))
+        for key, value, checksum in connection.execute(f"{query} ({marks})", some).fetchall():
+            if value is not None and checksum in (None, _checksum(key.encode(), value)):
+                rows[key] = value
+    return rows
 
 
 def _change(connection: sqlite3.Connection, rows: dict[str, bytes | None]) -> None:
