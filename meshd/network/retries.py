@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
@@ -48,7 +48,7 @@ class _Request:
 class RetryQueue(Generic[Key, Message]):
     """Decides when each of its owner's requests is sent, and how long its packets live.
 
-    `Node` must list the queue, so that it gets the `RETURN_TOPICS`. The owner bounds the keys.
+    The owner gets the queue from its node's `RetryQueues`, and bounds the keys.
 
     Args:
         backoff: The real time, beyond the predicted round trip, to wait for an answer.
@@ -212,3 +212,24 @@ class RetryQueue(Generic[Key, Message]):
         request.nodes = tuple(nodes)
         for node, is_on_its_way in nodes.items():
             self.awaited.setdefault(node, {})[key] = is_on_its_way
+
+
+class RetryQueues:
+    """Hands out the retry queues of one node, and shows them the `RETURN_TOPICS`."""
+
+    def __init__(self) -> None:
+        self._queues: list[RetryQueue[Any, Any]] = []
+
+    def new(self, courier: Courier[Message], backoff: Backoff) -> RetryQueue[Any, Message]:
+        self._queues.append(RetryQueue(courier, backoff))
+        return self._queues[-1]
+
+    def on_event(self, event: Event, now: Instant) -> bool:
+        """Show an event to the queues that await a node, and return whether a deadline moved."""
+        has_moved = False
+        for queue in self._queues:
+            if queue.awaited:
+                deadline = queue.next_deadline()
+                queue.on_event(event, now)
+                has_moved |= queue.next_deadline() != deadline
+        return has_moved

@@ -48,6 +48,7 @@ from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.context import new_context
 from meshd.network.files.listings import FileListings
 from meshd.network.files.published import PublishedFiles
 from meshd.network.forwarding.bootstrap import Bootstrap
@@ -61,7 +62,7 @@ from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
 from meshd.network.membership.renewals import CertificateRenewals
 from meshd.network.membership.sky_switch import SkySwitch
-from meshd.network.retries import RETURN_TOPICS, RetryQueue
+from meshd.network.retries import RETURN_TOPICS
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.last_date import last_date
@@ -87,6 +88,7 @@ from meshd.scheduler.jobs.predecessors import Predecessors
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery import JobRecovery
+from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.standing.member import StandingMember
@@ -244,64 +246,60 @@ class Node:
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
+        self.context = context = new_context(self.router)
         self.trust = Trust(me, config.trust, verifier, self.router.steady)
-        self.renewals = CertificateRenewals(me, self.router, self.trust)
+        self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
-        self.gossip = self._new_gossip(rng, signer, verifier)
-        self.blobs = Blobs(me, self.router)
+        self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(self.router))
+        self.blobs = Blobs(context)
         self.files = PublishedFiles(
             me, self.router, self.blobs, config.store_bytes, config.file_retention
         )
-        self.listings = FileListings(me, self.router, self.files)
+        self.listings = FileListings(context, self.files)
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
         self.letters = Letters(me, self.router, _peek_seed(rng))
+        self._recovery_state = RecoveryState()
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
         self.requests: RequestDispatcher = RequestDispatcher(self, self._perform)
         self._machines = self._all_machines()
-        self._retry_queues = self._all_retry_queues()
         self._earliest: Instant | None = None
         self._use_only(_PARTS[: len(self._machines)])
         self._day_ends_at: Instant = 0
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
 
-    def _new_gossip(self, rng: Random, signer: Signer, verifier: Verifier) -> Gossip:
-        router = self.router
-        observed = (router.local_health, scope_of(router), router.clocks, router.steady)
-        return Gossip(self.config.node, rng, signer, verifier, self.trust, *observed)
-
     def _new_scheduler(self, rng: Random, signer: Signer, verifier: Verifier) -> Scheduler:
         config = self.config
-        costs = (self.blobs.pins.take_byte_hops, self.router.blob_traffic.take)
+        costs = (self.blobs.pins.take_byte_hops, self.context.blob_traffic.take)
         return Scheduler(
-            self.router,
-            config.work,
-            self.trust,
-            ReceiptSigner(config.node, signer, verifier, *costs),
-            rng,
-            self.roll_calls.directory if self.roll_calls else None,
-            config.placement,
-            self.blobs,
-            config.result_retention,
+            self.context,
+            policy=config.work,
+            trust=self.trust,
+            receipts=ReceiptSigner(config.node, signer, verifier, *costs),
+            rng=rng,
+            blobs=self.blobs,
+            retention=config.result_retention,
+            recovery=self._recovery_state,
+            zones=self.roll_calls.directory if self.roll_calls else None,
+            placement=config.placement,
         )
 
     def _add_users_of_jobs(self, me: NodeId) -> None:
         """Create the machines that build on the scheduler."""
+        context = self.context
         self.services = Services(me, self.router, self.scheduler, self.trust)
-        self.standing = StandingOrigin(
-            me, self.router, self.trust, self.blobs.pins, self.config.result_retention
-        )
+        self.standing = StandingOrigin(context, self.trust, self.config.result_retention)
         self.standing_member = StandingMember(
-            me, self.router, self.scheduler, self.trust, self.files, self.blobs
+            context, self.scheduler, self.trust, self.files, self.blobs
         )
-        self.publications = Publications(me, self.router, self.scheduler, self.files, self.listings)
-        self.recovery = JobRecovery(me, self.router, self.scheduler, self.blobs.pins)
-        self.predecessors = Predecessors(me, self.router, self.scheduler, self.files, self.listings)
+        self.publications = Publications(context, self.scheduler, self.files, self.listings)
+        self.recovery = JobRecovery(context, self.scheduler, self._recovery_state)
+        self.predecessors = Predecessors(context, self.scheduler, self.files, self.listings)
         self.health = Health(
             self.router,
             self.trust,
@@ -370,23 +368,6 @@ class Node:
             self.predecessors,
             self.requests,
             *([self.roll_calls] if self.roll_calls else []),
-        )
-
-    def _all_retry_queues(self) -> tuple[tuple[Part, RetryQueue[Any, Any]], ...]:
-        """Return each retry queue, with the machine whose deadline includes the queue's."""
-        return (
-            (Part.LISTINGS, self.listings.retries),
-            (Part.SCHEDULER, self.scheduler.removals.retries),
-            (Part.STANDING, self.standing.retries),
-            (Part.STANDING_MEMBER, self.standing_member.retries),
-            (Part.PUBLICATIONS, self.publications.unsettled.retries),
-            (Part.PUBLICATIONS, self.publications.copies.retries),
-            (Part.PUBLICATIONS, self.publications.surplus.retries),
-            (Part.PUBLICATIONS, self.publications.disposal.retries),
-            (Part.RENEWALS, self.renewals.retries),
-            (Part.RECOVERY, self.recovery.questions),
-            (Part.RECOVERY, self.recovery.polls),
-            (Part.PREDECESSORS, self.predecessors.polls),
         )
 
     def _is_neighbour(self, node: NodeId) -> bool:
@@ -484,8 +465,8 @@ class Node:
         """Evict the old entries of caches, which would grow for years. This needs no timer."""
         self._day_ends_at = now + DAY
         self.forwarder.forget_expired(self.router.steady.earliest(now) - DAY)
-        self.router.blob_holders.end_day()
-        self.router.blob_traffic.end_day(self.blobs.pins)
+        self.context.blob_holders.end_day()
+        self.context.blob_traffic.end_day(self.blobs.pins)
         self.scheduler.coordinator.broker.transfer_costs.end_day(self.blobs.pins)
 
     def _publish_presence(self, event: _PresenceChange | None, now: Instant) -> list[Effect]:
@@ -610,11 +591,11 @@ class Node:
             kind = type(step)
             if kind is tuple:
                 part, event = step
-                if part is None:
-                    self._notify_retry_queues(event, now)
-                else:
+                if part is not None:
                     self._touched |= 1 << part
                     stack += self._machines[part].handle(event, now)[::-1]
+                elif self.context.retry_queues.on_event(event, now):
+                    self._reread_deadlines(self._in_use)
             elif kind not in self._subscribers:
                 effects.append(step)
                 if kind is Persist:
@@ -633,10 +614,3 @@ class Node:
                     effects.append(step)
                 stack += self._deliveries_of(step)
         raise AssertionError(f"the node's machines signal each other for ever: {step}")
-
-    def _notify_retry_queues(self, event: Event, now: Instant) -> None:
-        """Show an event to the retry queues that wait for a node to return."""
-        for part, queue in self._retry_queues:
-            if queue.awaited:
-                self._reread_deadlines(1 << part)
-                queue.on_event(event, now)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import pairwise
 
 from meshd.base.ageing import AgeLimit
@@ -24,14 +24,14 @@ class BlobTraffic:
         directory: Returns the node's current directory.
     """
 
-    def __init__(self, directory: Callable[[], Directory]) -> None:
+    def __init__(self, directory: Directory) -> None:
         self._directory = directory
         self._by_blob: dict[Cid, Traffic] = {}
         self._age = AgeLimit()
 
     def add(self, cid: Cid, path: Sequence[NodeId], size: int) -> None:
         """Record that `size` bytes of a blob have arrived along `path`, both ends included."""
-        directory = self._directory()
+        directory = self._directory
         if not directory.geometry.names:
             return
         earlier = self._by_blob.get(cid)

@@ -46,8 +46,6 @@ from meshd.core.rows import RowKind, RowPolicy
 from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
-from meshd.routing.blob_holders import BlobHolders
-from meshd.routing.blob_traffic import BlobTraffic
 from meshd.routing.clocks import ClockOffsets
 from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
@@ -210,8 +208,6 @@ class Router(ABC):
         self.routes_version = 0
         """A counter that rises with every `RoutesChanged`, for caches outside the router."""
         self.link_load = LinkLoad(self.contact)
-        self.blob_holders = BlobHolders()
-        self.blob_traffic = BlobTraffic(lambda: self.directory)
         self.unrouted: set[NodeId] = set()
         """Destinations to which the plan had no route for a packet. No decision depends on them.
 

@@ -15,6 +15,7 @@ from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadOffered
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
+from meshd.network.context import new_context
 from meshd.routing.outages import Outages
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.holder.admission import ShardAdmission
@@ -78,7 +79,7 @@ class SubmitterBroker(ResourceBroker):
         self._directory = router.directory
         self._names = names = [name_of(node) for node in range(len(run.hosts))]
         self.loads = LoadTable(names[home], router, (KIND,))
-        costs = TransferCosts(names[home], router)
+        costs = TransferCosts(new_context(router))
         rng = random_stream(run.seed, "judge", "auctions", home)
         constraints = PlacementConstraints(router)
         estimates = run.estimates[home]

@@ -295,7 +295,7 @@ class BlobFlows:
                 flow.credit_bytes += size
                 flow.fetch.byte_hops += round(size * len(subflow.arcs))
                 path = (flow.source.id, *(arc.receiver.id for arc in subflow.arcs))
-                flow.host.running.router.blob_traffic.add(flow.fetch.cid, path, round(size))
+                flow.host.running.context.blob_traffic.add(flow.fetch.cid, path, round(size))
                 for arc in subflow.arcs:
                     carried[arc] += size
             if flow.blobs.is_running(flow.fetch):

@@ -10,6 +10,7 @@ import numpy as np
 from scipy.sparse.csgraph import dijkstra
 
 from meshd.core import PlanLoaded, StatementAccepted
+from meshd.network.context import new_context
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.routing.plan_router import PlanRouter
@@ -93,7 +94,7 @@ def _decisions(
         busy = number % 6 != 0
         beacon = Beacon(2, 2 * busy, 0, number % 7 * busy * SECOND, 1.0, ("onnx",), Power(15, 333))
         loads.on_beacon(node, beacon, AT)
-    costs = TransferCosts(nodes[0], router)
+    costs = TransferCosts(new_context(router))
     costs.set_size(INPUT, 100_000_000)
     broker = ResourceBroker(nodes[0], loads, PlacementConstraints(router), costs, Random(1))
     spec = JobSpec("bench", "onnx", (ShardSpec(),) * shards, estimate_s=4.0)

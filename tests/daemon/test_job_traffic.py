@@ -155,7 +155,7 @@ def test_the_traffic_of_the_oldest_blob_is_evicted(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(blob_traffic, "METERED_BLOBS_MAX", 2)
     world = constellation()
     path = [world.host(name).id for name in (*plan().names[:3], "London")]
-    meter = world.node("London").router.blob_traffic
+    meter = world.node("London").context.blob_traffic
     for cid in "abcc":
         meter.add(Cid(cid), path, 10)
     assert meter.take([Cid("a")]) is None

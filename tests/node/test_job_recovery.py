@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from meshd.core import JobCancelled, JobRetried
 from meshd.scheduler.jobs import recovery
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
+from meshd.scheduler.jobs.recovery_state import SOURCES_MAX
 from meshd.scheduler.jobs.replicated_rows import end_row
 from meshd.scheduler.jobs.states import JobStatus, encode_job_row
 from protocols.features import NODE_FEATURES, V6
@@ -132,10 +133,10 @@ def test_a_deposed_leader_does_not_hide_a_later_attempt():
 
 def test_named_guardians_are_bounded_and_do_not_displace_the_node_that_answers():
     world, _ = waiting()
-    for number in range(2 * recovery.SOURCES_MAX):
+    for number in range(2 * SOURCES_MAX):
         tell(world, "b", RecordPage(JOB, 0, "guarded", (f"former-{number}",)))
     sources = world.node("a").recovery._inquiries[JOB].sources
-    assert len(sources) == recovery.SOURCES_MAX
+    assert len(sources) == SOURCES_MAX
     assert world.host("b").id in sources
 
 

@@ -275,7 +275,7 @@ def test_a_job_waits_five_minutes_for_a_reboot_of_the_only_holder(returns):
 @pytest.mark.long
 def test_a_supposed_copy_that_is_missing_does_not_use_up_the_retries():
     world = without_the_holder()
-    world.node("a").router.blob_holders.add(cid_of(PICTURE), world.host("d").id)
+    world.node("a").context.blob_holders.add(cid_of(PICTURE), world.host("d").id)
     job = submit_held(world, "a", "c", "b")
     world.run_for(4 * MINUTE)
     world.restart("c")

@@ -182,7 +182,7 @@ def test_a_blob_continues_over_passes_that_are_shorter_than_a_full_piece() -> No
 
 def test_a_full_piece_for_an_earlier_release_outlives_its_transmission_and_is_sent_once() -> None:
     world = world_of([("ground", "sat", 0, 3_600)], 4e3)
-    server = BlobServer(world.host("sat").id, world.node("sat").router)
+    server = BlobServer(world.node("sat").context)
     want = Want(cid_of(b"blob"), 0, CHUNK_BYTES_MAX)
     (read,) = server.on_want(world.host("ground").id, want, world.now)
     assert isinstance(read, ReadBlob) and read.lifetime_ns > 262 * SECOND

@@ -136,6 +136,8 @@ async def _find_after_inquiry(context: DaemonContext, job: str) -> JobView:
     """Find a job, once a restored node has given the others some time to report on it."""
     scheduler = context.node.scheduler
     first = first_id(find_job(context, job))
-    if scheduler.is_inquiring(first):
-        await context.driver.wait_until(lambda: not scheduler.is_inquiring(first), ANSWER_S)
+    if scheduler.recovery.is_inquiring(first):
+        await context.driver.wait_until(
+            lambda: not scheduler.recovery.is_inquiring(first), ANSWER_S
+        )
     return find_job(context, job)

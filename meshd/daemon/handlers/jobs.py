@@ -292,7 +292,7 @@ class JobsApi(JobResults):
             raise error
         if view.row.status is not JobStatus.RUNNING:
             raise MeshError("not-running", f"{name} has already ended: it {describe_end(view)}")
-        if view.job in self._scheduler.led_elsewhere:
+        if view.job in self._scheduler.recovery.led_elsewhere:
             message = f"{name} is led by {self._other_leader(view)}, and this restored node"
             raise MeshError("not-leading", f"{message} does not guard it; cancel it there")
         with trio.move_on_after(ANSWER_S):
@@ -316,8 +316,8 @@ class JobsApi(JobResults):
 
     def _other_leader(self, view: JobView) -> str | None:
         """Name the node that leads a job, or return None if this node coordinates it."""
-        if view.job in self._scheduler.led_elsewhere:
-            return self._names.name_of(self._scheduler.led_elsewhere[view.job][1])
+        if view.job in self._scheduler.recovery.led_elsewhere:
+            return self._names.name_of(self._scheduler.recovery.led_elsewhere[view.job][1])
         if view.job in self._scheduler.coordinator.store.jobs:
             return None
         leader = self._guardians(view)[0]

@@ -38,7 +38,6 @@ from meshd.core.refusals import refusal
 from meshd.network.blobs.choice import SOURCE_FAULTS, Reach, SourceChoice, SourceCosts
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.fetch import BlobFetch, FetchProgress, is_whole_piece
-from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.queues import FetchQueues
 from meshd.network.blobs.released import ReleasedBlobs
 from meshd.network.blobs.repairs import Repairs
@@ -46,7 +45,7 @@ from meshd.network.blobs.requests import PieceRequests
 from meshd.network.blobs.server import BlobServer
 from meshd.network.blobs.sources import BlobSource
 from meshd.network.blobs.waiters import Waiters
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.blob import Chunk, Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
@@ -97,12 +96,14 @@ class Blobs:
     in the `FetchQueues`, and a `BlobServer` answers other nodes.
     """
 
-    def __init__(self, me: NodeId, router: Router) -> None:
-        self._me = me
-        self._router = router
-        self._server = BlobServer(me, router)
-        self.pins = PinSet(router.steady)
-        self.holds = self.pins.holds
+    def __init__(self, context: NodeContext) -> None:
+        self._blob_holders = context.blob_holders
+        self._blob_traffic = context.blob_traffic
+        me = self._me = context.me
+        router = self._router = context.router
+        self._server = BlobServer(context)
+        self.pins = context.pins
+        self.holds = context.holds
         self._queues = FetchQueues(me, router, self._run)
         self._fetches = self._queues.fetches
         self._running = self._queues.running
@@ -110,9 +111,9 @@ class Blobs:
         self._requests = PieceRequests(me, router, self._sources, self._running)
         self._costs = SourceCosts(me, router, self._queues.backlog_bytes)
         self._waiters = Waiters()
-        self.repairs = Repairs(me, router, self.pins, self._costs, self._fetches)
-        self.released = ReleasedBlobs(router, self.pins)
-        self._ahead_ns = router.steady.ahead_ns
+        self.repairs = Repairs(context, self._costs, self._fetches)
+        self.released = ReleasedBlobs(context)
+        self._ahead_ns = context.steady.ahead_ns
         router.link_load.awaited_bytes = self._queues.awaited_bytes
 
     def view(self) -> tuple[FetchProgress, ...]:
@@ -226,7 +227,7 @@ class Blobs:
         if len(self._fetches) >= FETCHES_MAX or source is None:
             return [BlobFailed(cid, "fetches-full")]
         fetch = BlobFetch(cid, source, choice, patience_ns, wanted.priority, pace)
-        self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
+        self._blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._queues.enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
@@ -576,7 +577,7 @@ class Blobs:
             return []
         match message:
             case Missing():
-                self._router.blob_holders.discard(fetch.cid, fetch.source)
+                self._blob_holders.discard(fetch.cid, fetch.source)
                 return self._give_up_source(fetch, "blob-missing", now)
             case Referral(holder=holder):
                 self._on_referral(fetch, holder, now)
@@ -668,7 +669,7 @@ class Blobs:
         is_first = fetch.source not in fetch.choice.contributors
         fetch.on_piece(chunk.offset, length, self._requests.share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
-        self._router.blob_traffic.add(chunk.cid, event.hops, length)
+        self._blob_traffic.add(chunk.cid, event.hops, length)
         if fetch.size is None:
             fetch.on_size(chunk.size, length)
             self._queues.changed[fetch.source] = None
@@ -700,5 +701,5 @@ class Blobs:
         self._queues.begin_push(fetch)
         fetch.on_pushed(size, now + pace.stretch(WRITE_NS))
         fetch.byte_hops += size * (len(event.hops) - 1)
-        self._router.blob_traffic.add(cid, event.hops, size)
+        self._blob_traffic.add(cid, event.hops, size)
         return [WriteBlob(cid, 0, chunk.data, size)]

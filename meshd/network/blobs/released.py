@@ -6,8 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
 from meshd.core import Effect, ReleaseBlob
-from meshd.network.blobs.pins import PinSet
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from protocols.types import HOUR, Cid, Instant
 
 REMEMBERED_NS = 24 * HOUR
@@ -26,10 +25,12 @@ class ReleasedBlobs:
         listeners: The functions that each remove a blob from one further table.
     """
 
-    def __init__(self, router: Router, pins: PinSet) -> None:
+    def __init__(self, context: NodeContext) -> None:
+        self._blob_holders = context.blob_holders
+        self._blob_traffic = context.blob_traffic
         self.listeners: list[Callable[[Cid], None]] = []
-        self._router = router
-        self._pins = pins
+        self._router = context.router
+        self._pins = context.pins
         self._released: OrderedDict[Cid, Instant] = OrderedDict()
         """The steady time of each blob's latest release, oldest first."""
 
@@ -48,7 +49,7 @@ class ReleasedBlobs:
         ):
             oldest = released.popitem(last=False)[0]
             if oldest not in self._pins and oldest not in self._pins.lost:
-                self._router.blob_holders.forget(oldest)
-                self._router.blob_traffic.take([oldest])
+                self._blob_holders.forget(oldest)
+                self._blob_traffic.take([oldest])
                 for listener in self.listeners:
                     listener(oldest)

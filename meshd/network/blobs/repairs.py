@@ -6,8 +6,7 @@ from collections.abc import Container, Iterable
 
 from meshd.core import BlobWanted, Effect
 from meshd.network.blobs.choice import Reach, SourceCosts
-from meshd.network.blobs.pins import PinSet
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, NodeId
 
 REPAIR_NS = 30 * SECOND
@@ -24,13 +23,10 @@ class Repairs:
         fetching: A live view of the blobs that are being fetched.
     """
 
-    def __init__(
-        self, me: NodeId, router: Router, pins: PinSet, costs: SourceCosts, fetching: Container[Cid]
-    ) -> None:
-        self.pins = pins
-        self.holds = pins.holds
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, costs: SourceCosts, fetching: Container[Cid]) -> None:
+        self._blob_holders = context.blob_holders
+        self.pins = context.pins
+        self._me = context.me
         self._costs = costs
         self._fetching = fetching
 
@@ -44,7 +40,7 @@ class Repairs:
         Those are its source, the nodes that have fetched it, and those that its owners name.
         """
         effects = self.pins.on_damaged(cid)
-        known = (self.pins.source_of(cid), *self._router.blob_holders.of(cid))
+        known = (self.pins.source_of(cid), *self._blob_holders.of(cid))
         if (requests := self._request(cid, known, now)) and self.pins.begin_repair(cid, now):
             effects += requests
         return effects + self._request(cid, self.holds.sources_of(cid), now)

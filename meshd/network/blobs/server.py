@@ -16,9 +16,9 @@ from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.referrals import Referrals
 from meshd.network.blobs.turns import Turns
+from meshd.network.context import NodeContext
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import THIN_BPS, RouteRates, bytes_within
-from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
@@ -85,9 +85,10 @@ class BlobServer:
     earlier ones.
     """
 
-    def __init__(self, me: NodeId, router: Router) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext) -> None:
+        self._blob_holders = context.blob_holders
+        me = self._me = context.me
+        router = self._router = context.router
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, PacketLabel.BLOB_SERVER)
         self._referrals = Referrals(me, router)
@@ -124,7 +125,7 @@ class BlobServer:
         Args:
             size: The size of the blob, or None if this node does not know it.
         """
-        self._router.blob_holders.add(want.cid, peer)
+        self._blob_holders.add(want.cid, peer)
         if want.state is not None:
             size = size or want.state.size
             holder = self._referrals.holder_for(peer, want.cid, size, want.state, now)

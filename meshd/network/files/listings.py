@@ -31,11 +31,11 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy, decode_time, packed
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from protocols import abilities
 from protocols.codecs import FILE
@@ -96,17 +96,18 @@ class FileListing:
 class FileListings:
     """Keeps copies of the lists of other nodes' files, and answers requests for this node's."""
 
-    def __init__(self, me: NodeId, router: Router, own: PublishedFiles) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, own: PublishedFiles) -> None:
+        self._blob_holders = context.blob_holders
+        me = self._me = context.me
+        router = self._router = context.router
         self._own = own
         self._courier = Courier(
             me, PacketLabel.FILE_LISTINGS, FILE_PORT, FILE, router, Priority.INTERACTIVE
         )
-        real_ns = max(router.pace.real_ns(POLL_NS), SECOND)
-        self._poll_ns = router.pace.stretch(real_ns)
+        real_ns = max(context.pace.real_ns(POLL_NS), SECOND)
+        self._poll_ns = context.pace.stretch(real_ns)
         """The interval between requests, which is a real second at a high speed."""
-        self.retries: RetryQueue[NodeId, FileMessage] = RetryQueue(
+        self.retries: RetryQueue[NodeId, FileMessage] = context.retry_queues.new(
             self._courier, Backoff(real_ns, real_ns)
         )
         self._listings: dict[NodeId, FileListing] = {}
@@ -268,7 +269,7 @@ class FileListings:
         """Tell placement who holds the outputs of jobs, so that one copy can stand for another."""
         for file in files:
             if file.copy is not None:
-                self._router.blob_holders.add(file.cid, node)
+                self._blob_holders.add(file.cid, node)
 
     def _has_room(self, listing: FileListing, changes: FileChanges) -> bool:
         files = listing.table.files

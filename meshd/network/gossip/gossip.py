@@ -38,6 +38,7 @@ from meshd.core.roster import Roster, StatementEntry, decode_entry
 from meshd.core.rows import RowKind, RowPolicy, decode_count
 from meshd.core.trust.revoked_certificates import KnownRevocations
 from meshd.core.trust.trust import Trust
+from meshd.network.context import NodeContext
 from meshd.network.gossip.anti_entropy import AntiEntropy
 from meshd.network.gossip.beacon_reach import BeaconReach, relay_wait_ns
 from meshd.network.gossip.digest_schedule import DigestSchedule
@@ -46,7 +47,7 @@ from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
 from meshd.network.gossip.pending_statements import REFUSED_NS, PendingStatement, PendingStatements
 from meshd.network.gossip.reannouncements import Reannouncements, half_life_at
 from meshd.network.gossip.saved_statements import SavedStatements
-from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
+from meshd.network.gossip.scope import GossipScope
 from meshd.network.gossip.sky_manifests import SkyManifests, merged
 from meshd.network.gossip.statement_signals import (
     accepted_signal,
@@ -55,9 +56,6 @@ from meshd.network.gossip.statement_signals import (
 )
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
-from meshd.routing.clocks import ClockOffsets
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
@@ -151,27 +149,24 @@ class Gossip:
 
     def __init__(
         self,
-        me: NodeId,
+        context: NodeContext,
         rng: Random,
         signer: Signer,
         verifier: Verifier,
         trust: Trust,
-        local_health: LocalHealth,
-        scope: GossipScope = WHOLE_MESH,
-        clocks: ClockOffsets | None = None,
-        steady: SteadyClock | None = None,
+        scope: GossipScope,
     ) -> None:
-        self._clocks = clocks or ClockOffsets()
+        self._clocks = context.clocks
         self._scope = scope
-        self._me = me
+        me = self._me = context.me
         self._own_tags = tuple(tag_of(me, kind) for kind in _OWN_KINDS)
         self._manifest_tag = tag_of(me, KINDS[SkyManifest])
         self._signer = signer
         self._verifier = verifier
         self._trust = trust
-        self._local_health = local_health
+        local_health = self._local_health = context.local_health
         self._pending = PendingStatements()
-        self._saved = SavedStatements(me, steady)
+        self._saved = SavedStatements(me, context.steady)
         self._rows: list[Effect] = []
         """Writes and notes produced while handling the current event.
 

@@ -36,9 +36,9 @@ from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.trust.certificates import is_same_grant, renews
 from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from protocols import abilities
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.errors import MeshError, ProtocolError
@@ -94,15 +94,17 @@ class CertificateRenewals:
         held: The renewals that this node holds, by their nodes. Callers must not modify them.
     """
 
-    def __init__(self, me: NodeId, router: Router, trust: Trust) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, trust: Trust) -> None:
+        me = self._me = context.me
+        router = self._router = context.router
         self._trust = trust
         self._courier = Courier(
             me, PacketLabel.CERTIFICATE_RENEWALS, RENEWAL_PORT, protocols.RENEWAL, router
         )
         self.held: dict[NodeId, HeldRenewal] = {}
-        self.retries: RetryQueue[NodeId, RenewalMessage] = RetryQueue(self._courier, RETRY_BACKOFF)
+        self.retries: RetryQueue[NodeId, RenewalMessage] = context.retry_queues.new(
+            self._courier, RETRY_BACKOFF
+        )
         self._uncommitted: SignedCertificate | None = None
         """A renewal of this node's own certificate that may not be on disk yet."""
         self._barrier: PacketId | None = None

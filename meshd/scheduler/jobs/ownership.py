@@ -15,13 +15,9 @@ OTHER_OPERATOR = "other-operator"
 
 
 class Ownership:
-    """Decides which nodes have a say over work, from the certificates that this node has seen.
+    """Decides which nodes have a say over work, from the certificates that this node has seen."""
 
-    Args:
-        trust: The node's certificates, or None for an open mesh.
-    """
-
-    def __init__(self, me: NodeId, trust: Trust | None = None) -> None:
+    def __init__(self, me: NodeId, trust: Trust) -> None:
         self._me = me
         self._trust = trust
 
@@ -36,7 +32,7 @@ class Ownership:
             recorded: The owner that was stored with the work, for a home that has been forgotten.
         """
         trust = self._trust
-        if trust is None or trust.policy.open:
+        if trust.policy.open:
             return None
         own = trust.certificates.get(self._me)
         if own is not None and all(each.id == own.operator for each in trust.policy.operators):

@@ -34,12 +34,12 @@ from meshd.core import (
 from meshd.core.files import parse_listing
 from meshd.core.following import FollowedOutput
 from meshd.core.refusals import refusal
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.listings import FileListings
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import output_folder
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.following import (
@@ -132,22 +132,24 @@ class Predecessors:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         scheduler: Scheduler,
         files: PublishedFiles,
         listings: FileListings,
     ) -> None:
-        self._me = me
-        self._router = router
-        self._directory = router.directory
+        self._blob_holders = context.blob_holders
+        me = self._me = context.me
+        router = self._router = context.router
+        self._directory = context.directory
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
         self._files = files
         self._listings = listings
         self._census = OutputCensus(router, files, listings)
         courier = Courier(me, PacketLabel.PREDECESSORS, RECOVERY_PORT, RECOVERY, router)
-        self.polls: RetryQueue[JobId, RecoveryMessage] = RetryQueue(courier, POLL_BACKOFF)
+        self.polls: RetryQueue[JobId, RecoveryMessage] = context.retry_queues.new(
+            courier, POLL_BACKOFF
+        )
         self._waits: dict[JobId, _Wait] = {}
         self.watched: dict[JobId, dict[JobId, None]] = {}
         """The waiting jobs that a report on each job concerns: that job, and its followers."""
@@ -350,7 +352,7 @@ class Predecessors:
                 return False
             return listed is not None and listed.cid == file.cid
 
-        return next(filter(has_it, (maker, *self._router.blob_holders.of(file.cid))), maker)
+        return next(filter(has_it, (maker, *self._blob_holders.of(file.cid))), maker)
 
 
 def waiting_followers(scheduler: Scheduler, job: JobId) -> Iterator[JobView]:

@@ -36,10 +36,10 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.deadlines import DeadlineReporter
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.listings import FileListings
 from meshd.network.files.published import PublishedFiles
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.holder.held_shard import Lease
@@ -138,14 +138,14 @@ class Publications(DeadlineReporter):
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         scheduler: Scheduler,
         files: PublishedFiles,
         listings: FileListings,
     ) -> None:
-        self._me = me
-        self._router = router
+        self._blob_holders = context.blob_holders
+        me = self._me = context.me
+        router = self._router = context.router
         self._scheduler = scheduler
         self._files = files
         self._courier = Courier(me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, router)
@@ -153,10 +153,10 @@ class Publications(DeadlineReporter):
         self._made: dict[str, _Made] = {}
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}
-        self.unsettled = UnsettledPublications(me, router, files, self._courier, self._is_refused)
-        self._add_aftercare(OutputCensus(router, files, listings))
+        self.unsettled = UnsettledPublications(context, files, self._courier, self._is_refused)
+        self._add_aftercare(context, OutputCensus(router, files, listings))
 
-    def _add_aftercare(self, census: OutputCensus) -> None:
+    def _add_aftercare(self, context: NodeContext, census: OutputCensus) -> None:
         """Create the parts that look after delivered outputs, and connect the scheduler to them."""
         router = self._router
         scheduler = self._scheduler
@@ -164,11 +164,18 @@ class Publications(DeadlineReporter):
         courier = self._courier
         self.census = census
         self.losses = LossDetector(router, scheduler, census, self.unsettled, self._job_courier)
-        self.disposal = OutputDisposal(router, scheduler, files, census, self.unsettled, courier)
-        self.copies = SecondCopies(files, census, self.unsettled, courier, self._second_holder)
-        self.surplus = SurplusCopies(files, census, self.unsettled, self.copies, courier)
+        self.disposal = OutputDisposal(context, scheduler, files, census, self.unsettled, courier)
+        self.copies = SecondCopies(
+            context, files, census, self.unsettled, courier, self._second_holder
+        )
+        self.surplus = SurplusCopies(context, files, census, self.unsettled, self.copies, courier)
         self._receiver = CopyReceiver(
-            files, self.copies, courier, scheduler.runner.child_refusal, self.disposal.is_removed
+            context,
+            files,
+            self.copies,
+            courier,
+            scheduler.runner.child_refusal,
+            self.disposal.is_removed,
         )
         scheduler.add_handler(AskKept, self.losses.on_question)
         scheduler.add_handler(ShardsKept, self.losses.on_answer)
@@ -225,7 +232,7 @@ class Publications(DeadlineReporter):
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for file in self._files.view():
             if file.copy is not None:
-                self._router.blob_holders.add(file.cid, self._me)
+                self._blob_holders.add(file.cid, self._me)
         self.unsettled.restore(rows, now)
         self.copies.restore(now)
         for node in self.copies.partners:

@@ -7,9 +7,8 @@ those that have one, and copies the record once its end is committed. None of th
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from dataclasses import replace as copy_with
 
 from msgspec import msgpack
@@ -30,9 +29,9 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import (
     attempt_ids,
     later_attempt_ids,
@@ -43,6 +42,7 @@ from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
+from meshd.scheduler.jobs.recovery_state import Inquiry, RecoveryState
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -80,31 +80,6 @@ SEARCH_NS = 7 * 24 * HOUR
 SILENT_POLLS = 3
 """Number of polls without a leader's answer after which a running job is "unknown" again."""
 
-SOURCES_MAX = 16
-"""Maximum number of nodes that are polled about one job. The least recently named is dropped."""
-
-
-@dataclass(slots=True)
-class _Inquiry:
-    """The search for the state of one job, with all of its attempts."""
-
-    job: JobId
-    sources: dict[NodeId, None]
-    """The nodes that may have the record of the latest attempt."""
-    pages: list[RecordPage] = field(default_factory=list)
-    """The first pages of the ended record, which is the same at every guardian."""
-    pins: list[Cid] = field(default_factory=list)
-
-    @property
-    def row_count(self) -> int:
-        return sum(len(page.rows) for page in self.pages)
-
-    def add_sources(self, nodes: Iterable[NodeId]) -> None:
-        for node in nodes:
-            self.sources.pop(node, None)
-            self.sources[node] = None
-        self.sources = dict.fromkeys(list(self.sources)[-SOURCES_MAX:])
-
 
 class JobRecovery:
     """Replaces the "unknown" jobs of a restored node by their true state, and answers such nodes.
@@ -113,40 +88,40 @@ class JobRecovery:
         restored_at: The time of this node's latest declared restore, or None if it has had none.
     """
 
-    def __init__(
-        self, me: NodeId, router: Router, scheduler: Scheduler, stored: Container[Cid]
-    ) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, scheduler: Scheduler, state: RecoveryState) -> None:
+        me = self._me = context.me
+        router = self._router = context.router
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
-        self._stored = stored
+        self._stored = context.pins
         courier = self._courier = Courier(me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, router)
         self.restored_at: Instant | None = None
-        self._inquiries: dict[JobId, _Inquiry] = {}
-        self.polls: RetryQueue[JobId, RecoveryMessage] = RetryQueue(courier, INQUIRY_BACKOFF)
+        self._state = state
+        self._inquiries = state.inquiries
+        self.polls: RetryQueue[JobId, RecoveryMessage] = context.retry_queues.new(
+            courier, INQUIRY_BACKOFF
+        )
         self._sought: tuple[JobId, ...] = ()
         """The jobs that had an inquiry at the start, in the order in which nodes are asked."""
         self._answered: dict[NodeId, int] = {}
         """Number of those jobs for which each node has said whether it knows them."""
-        self.questions: RetryQueue[NodeId, RecoveryMessage] = RetryQueue(courier, INQUIRY_BACKOFF)
-        self._first_answers_at: Instant | None = None
+        self.questions: RetryQueue[NodeId, RecoveryMessage] = context.retry_queues.new(
+            courier, INQUIRY_BACKOFF
+        )
         self._started_at: Instant = 0
         """The steady time of this start, if the node had an inquiry then."""
-        scheduler.is_inquiring = self._is_inquiring
 
     def pins(self) -> list[Cid]:
         """Return the blobs that are kept for the retries of "unknown" jobs."""
         return [cid for inquiry in self._inquiries.values() for cid in inquiry.pins]
 
-    def _is_inquiring(self, job: JobId) -> bool:
-        return self._first_answers_at is not None and job in self._inquiries
-
     def next_deadline(self) -> Instant | None:
         if not self._inquiries:
             return None
         times = (self.polls.next_deadline(), self.questions.next_deadline())
-        return min((at for at in (*times, self._first_answers_at) if at is not None), default=None)
+        return min(
+            (at for at in (*times, self._state.first_answers_at) if at is not None), default=None
+        )
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -175,11 +150,11 @@ class JobRecovery:
                 self.restored_at = RESTORED_ROW.decode(value)
             elif key.startswith(INQUIRY_ROW.prefix):
                 job = JobId(key.removeprefix(INQUIRY_ROW.prefix))
-                self._inquiries[job] = _Inquiry(job, dict.fromkeys(INQUIRY_ROW.decode(value)))
+                self._inquiries[job] = Inquiry(job, dict.fromkeys(INQUIRY_ROW.decode(value)))
         self._sought = tuple(sorted(self._inquiries))
         if not self._sought:
             return []
-        self._first_answers_at = now + self._router.pace.stretch(FIRST_ANSWERS_NS)
+        self._state.first_answers_at = now + self._router.pace.stretch(FIRST_ANSWERS_NS)
         self._started_at = self._router.steady.read(now)
         named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
         self._search({*named, *self._router.directory.members}, now)
@@ -191,8 +166,8 @@ class JobRecovery:
         return effects
 
     def _wake(self, now: Instant) -> list[Effect]:
-        if self._first_answers_at is not None and self._first_answers_at <= now:
-            self._first_answers_at = None
+        if self._state.first_answers_at is not None and self._state.first_answers_at <= now:
+            self._state.first_answers_at = None
         effects = [each for node in self.questions.due(now) for each in self._ask(node, now)]
         for job in self.polls.due(now):
             effects += self._review(self._inquiries[job], now)
@@ -274,7 +249,7 @@ class JobRecovery:
         return effects
 
     def _on_attempt(
-        self, inquiry: _Inquiry, source: NodeId, found: FoundAttempt, now: Instant
+        self, inquiry: Inquiry, source: NodeId, found: FoundAttempt, now: Instant
     ) -> list[Effect]:
         """Poll a node that knows a job, and record its attempt if the backup lacks that."""
         view = self._scheduler.latest_attempt(inquiry.job)
@@ -290,7 +265,7 @@ class JobRecovery:
             row, shards = next_attempt(view, self._me, now)
             if found.ends_at:
                 row = replace(row, submitted_at=max(0, now + found.ends_at - row.deadline))
-            self._scheduler.led_elsewhere.pop(view.job, None)
+            self._state.led_elsewhere.pop(view.job, None)
             inquiry.pages = []
             effects = self._replace(found.attempt, as_unknown(row, now), shards)
         inquiry.add_sources([source])
@@ -304,28 +279,28 @@ class JobRecovery:
 
     # --- the state of one job -------------------------------------------------------------------
 
-    def _inquiry_of(self, attempt: JobId) -> _Inquiry | None:
+    def _inquiry_of(self, attempt: JobId) -> Inquiry | None:
         job = self._store.jobs.get(attempt)
         return self._inquiries.get((job and job.row.retry_of) or attempt)
 
     def _is_unknown(self, attempt: JobId) -> bool:
         return attempt in self._store.jobs and self._store.jobs[attempt].row.is_restored
 
-    def _awaited(self, inquiry: _Inquiry) -> JobId | None:
+    def _awaited(self, inquiry: Inquiry) -> JobId | None:
         """Return the latest attempt at a job if its state has to come from others, else None."""
         view = self._scheduler.latest_attempt(inquiry.job)
         return view.job if view and self._is_unknown(view.job) else None
 
-    def _poll(self, inquiry: _Inquiry, now: Instant) -> list[Effect]:
+    def _poll(self, inquiry: Inquiry, now: Instant) -> list[Effect]:
         attempt = self._awaited(inquiry)
         if attempt is None:
             return self.polls.send(inquiry.job, (), None, now)
         if self.polls.timeouts(inquiry.job) >= SILENT_POLLS:
-            self._scheduler.led_elsewhere.pop(attempt, None)
+            self._state.led_elsewhere.pop(attempt, None)
         nodes = list(filter(self._can_answer, inquiry.sources))
         return self.polls.send(inquiry.job, nodes, self._next_page(inquiry, attempt), now)
 
-    def _next_page(self, inquiry: _Inquiry, attempt: JobId) -> ReadRecord:
+    def _next_page(self, inquiry: Inquiry, attempt: JobId) -> ReadRecord:
         return ReadRecord(attempt, self._store.jobs[attempt].row.deadline, inquiry.row_count)
 
     def _on_page(self, source: NodeId, page: RecordPage, now: Instant) -> list[Effect]:
@@ -344,7 +319,7 @@ class JobRecovery:
         if page.state == "led":
             view = self._store.jobs[page.job].view()
             row = replace(view.row, status=JobStatus.RUNNING, code="", ended_at=0)
-            self._scheduler.led_elsewhere[page.job] = (copy_with(view, row=row), source)
+            self._state.led_elsewhere[page.job] = (copy_with(view, row=row), source)
         if not is_next:
             return []
         inquiry.pages.append(page)
@@ -353,7 +328,7 @@ class JobRecovery:
         return self._adopt_end(inquiry, page.job, source, now)
 
     def _adopt_end(
-        self, inquiry: _Inquiry, attempt: JobId, source: NodeId, now: Instant
+        self, inquiry: Inquiry, attempt: JobId, source: NodeId, now: Instant
     ) -> list[Effect]:
         """Replace an "unknown" attempt by the ended record whose pages have all arrived."""
         rows = {row.key: row.value for page in inquiry.pages for row in page.rows}
@@ -377,7 +352,7 @@ class JobRecovery:
         return [*effects, *(self._store.keep_shard(job, number) for number in range(len(shards)))]
 
     def _forget(self, attempt: JobId) -> list[Effect]:
-        self._scheduler.led_elsewhere.pop(attempt, None)
+        self._state.led_elsewhere.pop(attempt, None)
         return self._scheduler.coordinator.forget(attempt)
 
     def _on_guard_message(self, payload: bytes, now: Instant) -> list[Effect]:
@@ -396,12 +371,12 @@ class JobRecovery:
         state = replica.raft.hard_state
         return self._me in state.voters and not state.is_provisional
 
-    def _review(self, inquiry: _Inquiry, now: Instant) -> list[Effect]:
+    def _review(self, inquiry: Inquiry, now: Instant) -> list[Effect]:
         """Leave readmitted attempts to Raft, update the pins, and end an inquiry that is over."""
         effects: list[Effect] = []
         for attempt in attempt_ids(inquiry.job):
             if not self._is_unknown(attempt):
-                self._scheduler.led_elsewhere.pop(attempt, None)
+                self._state.led_elsewhere.pop(attempt, None)
             elif self._is_guarded(attempt):
                 effects += self._forget(attempt)
         view = self._scheduler.latest_attempt(inquiry.job)

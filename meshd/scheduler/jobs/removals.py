@@ -20,9 +20,9 @@ import msgspec
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FilesWanted, Persist
 from meshd.core.rows import RowKind, RowPolicy, decode_time
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import attempt_ids, output_folder
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.store import persist_first
@@ -99,15 +99,14 @@ class JobRemovals:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         coordinator: JobCoordinator,
         replicator: JobReplicator,
         sink: Sink,
         ownership: Ownership,
     ) -> None:
-        self._me = me
-        self._router = router
+        me = self._me = context.me
+        router = self._router = context.router
         self._coordinator = coordinator
         self._replicator = replicator
         self._sink = sink
@@ -117,7 +116,9 @@ class JobRemovals:
         self._courier = Courier(me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router)
         self._pending: dict[NodeId, dict[Removable, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
-        self.retries: RetryQueue[NodeId, JobMessage] = RetryQueue(self._courier, REMOVAL_BACKOFF)
+        self.retries: RetryQueue[NodeId, JobMessage] = context.retry_queues.new(
+            self._courier, REMOVAL_BACKOFF
+        )
         self._recent: OrderedDict[JobId, RemovedAttempt] = OrderedDict()
         self.publishers: dict[JobId, JobView] = {}
         """The final records of removed jobs with `publish`, for the nodes that are in doubt."""

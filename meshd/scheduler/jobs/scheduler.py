@@ -51,12 +51,10 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.refusals import refusal
-from meshd.core.storage import KEEP_ALL, Retention
+from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
-from meshd.network.blobs.holds import Holds
-from meshd.routing.route_rates import RouteRates
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
@@ -77,12 +75,12 @@ from meshd.scheduler.jobs.identity import (
 from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
 from meshd.scheduler.jobs.timing import earliest
-from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -176,72 +174,65 @@ class Scheduler:
     It also publishes the node's load in a beacon, if one is due.
 
     Args:
-        blobs: The node's blobs, of which the scheduler reads sizes and damage, or None.
+        blobs: The node's blobs, of which the scheduler reads sizes and damage.
         retention: The limits on the results of ended jobs.
     """
 
     def __init__(
         self,
-        router: Router,
+        context: NodeContext,
+        *,
         policy: WorkPolicy,
         trust: Trust,
         receipts: ReceiptSigner,
         rng: Random,
+        blobs: Blobs,
+        retention: Retention,
+        recovery: RecoveryState,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
-        blobs: Blobs | None = None,
-        retention: Retention = KEEP_ALL,
     ) -> None:
-        me = self._me = receipts.me
+        me = self._me = context.me
+        router = self._router = context.router
         self._receipts = receipts
-        self._router = router
         self._trust = trust
         self.ownership = Ownership(me, trust)
-        self._health = router.local_health
+        self.recovery = recovery
+        self._health = context.local_health
         self.loads = LoadTable(me, router, policy.kinds)
         self.gaps = self.loads.gaps
-        repairs = self._repairs = blobs.repairs if blobs else None
-        self.holds = blobs.holds if blobs else Holds()
-        self.damage = Damage(me, repairs)
-        self.replicator = JobReplicator(me, router, self.loads, self._coordinated, rng, self.holds)
+        self.holds = context.holds
+        self.damage = Damage(me, blobs.repairs)
+        self.replicator = JobReplicator(context, self.loads, self._coordinated, rng)
         self.coordinator = JobCoordinator(
-            me,
-            router,
-            self.loads,
-            rng,
-            self.replicator,
-            zones,
-            placement,
-            trust.is_revoked,
-            repairs,
-            self.ownership,
+            context,
+            loads=self.loads,
+            rng=rng,
+            replicator=self.replicator,
+            is_revoked=trust.is_revoked,
+            damage=self.damage,
+            ownership=self.ownership,
+            zones=zones,
+            placement=placement,
         )
-        self.runner = self._new_runner(policy, blobs)
-        self._add_sink(blobs, retention)
-        self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
+        self.runner = self._new_runner(context, policy)
+        self._add_sink(context, blobs, retention)
+        self.stealing = WorkStealing(me, self.loads, self.runner, context.pace, context.outages)
         self._add_host(zones)
-        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, router.pace)
+        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.pace)
         self._handlers = self._message_handlers()
-        self.led_elsewhere: dict[JobId, tuple[JobView, NodeId]] = {}
-        """The restored jobs that run without this node, each with its leader (see `recovery`)."""
-        self.is_inquiring: Callable[[JobId], bool] = lambda job: False
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""
         self._deadlines: dict[_Side, Instant | None] = {}
         """The next deadline of each side that has handled no event since it was asked."""
 
-    def _add_sink(self, blobs: Blobs | None, retention: Retention) -> None:
+    def _add_sink(self, context: NodeContext, blobs: Blobs, retention: Retention) -> None:
         """Create the parts that store results and delete them, and name the sources of repairs."""
-        router = self._router
-        me = self._me
         hops = self._receipts.take_result_hops
-        self.sink = Sink(
-            me, hops, router.pace, self._has_ended, router.steady, self._repairs, self.ownership
-        )
-        sizes = blobs.pins.sizes if blobs else {}
-        self.retention = ResultRetention(retention, self.sink, router.steady, sizes)
+        self.sink = Sink(context, hops, self._has_ended, blobs.repairs, self.ownership)
+        self.retention = ResultRetention(retention, self.sink, context.steady, context.pins.sizes)
         self.removals = JobRemovals(
-            me, router, self.coordinator, self.replicator, self.sink, self.ownership
+            context, self.coordinator, self.replicator, self.sink, self.ownership
         )
         self._makers: dict[JobId, list[NodeId | None]] = {}
         """A cache until the next event, because a start may find all results of a job gone."""
@@ -251,8 +242,7 @@ class Scheduler:
             OwnerKind.CHECKPOINT: lambda key: self._nodes_of(key[0]),
             OwnerKind.RESULT: self._maker_of,
         }
-        if blobs:
-            blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
+        blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
 
     def _add_host(self, zones: ZoneDirectory | None) -> None:
         """Create the host of child jobs, or else connect the coordinator directly to the sink."""
@@ -262,25 +252,15 @@ class Scheduler:
         """The part that hosts child jobs, or None outside a lattice."""
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
-    def _new_runner(self, policy: WorkPolicy, blobs: Blobs | None) -> ShardRunner:
-        router = self._router
+    def _new_runner(self, context: NodeContext, policy: WorkPolicy) -> ShardRunner:
         return ShardRunner(
-            self._me,
-            policy,
-            self._trust,
-            supply_of(policy.craft, policy.slots, self._me, router),
-            self._receipts,
-            router.pace,
-            router.local_health,
-            lambda node: router.directory.supports(node, abilities.RECEIPT_BATCHES),
-            lambda: advertised_by(router, self._me),
-            router.outages,
-            self.gaps,
-            RouteRates(self._me, router),
-            self.loads.forecast_end,
-            lambda node: router.directory.supports(node, abilities.RUN_REPORTS),
-            self.holds,
-            blobs.pins if blobs else (),
+            context,
+            policy=policy,
+            trust=self._trust,
+            supply=supply_of(policy.craft, policy.slots, context.me, context.router),
+            receipts=self._receipts,
+            gaps=self.gaps,
+            forecast_end=self.loads.forecast_end,
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -338,8 +318,8 @@ class Scheduler:
 
     def find(self, job: JobId) -> JobView | None:
         """Return a snapshot of a job from the coordinator or else from a replica, or None."""
-        if job in self.led_elsewhere:
-            return self.led_elsewhere[job][0]
+        if job in self.recovery.led_elsewhere:
+            return self.recovery.led_elsewhere[job][0]
         return self.coordinator.find(job) or self.replicator.find(job)
 
     def latest_attempt(self, job: JobId) -> JobView | None:
@@ -414,8 +394,8 @@ class Scheduler:
         return None
 
     def _row_of(self, job: JobId) -> JobRow | None:
-        if job in self.led_elsewhere:
-            return self.led_elsewhere[job][0].row
+        if job in self.recovery.led_elsewhere:
+            return self.recovery.led_elsewhere[job][0].row
         known = self._coordinated(job) or self.replicator.find(job)
         return None if known is None else known.row
 

@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FileAdded, FileRemoved, Note, OwnerKind, Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from protocols.files import (
     ASKED_MAX,
     FIRST_COPY,
@@ -93,20 +93,22 @@ class UnsettledPublications:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         files: PublishedFiles,
         courier: Courier[FileMessage],
         is_refused: Callable[[OutputPage, RunFiles], bool],
     ) -> None:
-        self._me = me
-        self._router = router
+        self._blob_holders = context.blob_holders
+        self._me = context.me
+        self._router = context.router
         self._files = files
         self._is_refused = is_refused
         self._doubts: dict[OutputPage, UnsettledOutputs] = {}
         self._delivered: dict[JobId, dict[OutputPage, UnsettledOutputs]] = {}
         """The delivered publications of each running job."""
-        self.retries: RetryQueue[OutputPage | JobId, FileMessage] = RetryQueue(courier, ASKING)
+        self.retries: RetryQueue[OutputPage | JobId, FileMessage] = context.retry_queues.new(
+            courier, ASKING
+        )
         """The questions about each publication in doubt, and about the end of each such job."""
 
     def in_doubt(self) -> tuple[UnsettledOutputs, ...]:
@@ -221,7 +223,7 @@ class UnsettledPublications:
         effects: list[Effect] = []
         for file in run.files:
             effects += self._files.put_output(file, copy, now, run.other, is_foreign=run.is_foreign)
-            self._router.blob_holders.add(file.cid, self._me)
+            self._blob_holders.add(file.cid, self._me)
         files = tuple(filter(None, (self._files.get(file.name) for file in run.files)))
         return replace(publication, files=files, listing=run.listing), effects
 

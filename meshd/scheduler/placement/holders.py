@@ -2,7 +2,7 @@
 
 A blob can always be fetched from its origin. Every node that was offered a shard which reads the
 blob is a further holder, so the blob needs to cross a slow link only once. The holders are kept in
-`Router.blob_holders`.
+`NodeContext.blob_holders`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from functools import cache, partial
 from itertools import takewhile
 
+from meshd.network.context import NodeContext
 from meshd.routing.blob_holders import BlobHolders
 from meshd.routing.blob_traffic import is_in_orbit, total_traffic, traffic_along
 from meshd.routing.route_cache import Delays
@@ -26,46 +27,52 @@ from protocols.platforms import best_platform, image_platforms_in, platform_in
 from protocols.types import Duration, Instant, NodeId
 
 
-def sources_for(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> Sources | None:
+def sources_for(context: NodeContext, lot: Lot, node: NodeId, now: Instant) -> Sources | None:
     """Return the largest blobs of a shard, each with its best holders besides the origin.
 
     Args:
-        me: The job's coordinator.
+        context: The context of the job's coordinator.
         node: The node that is offered the shard.
 
     Returns:
         None if no large blob has another holder, or if the node's release ignores sources.
     """
+    router = context.router
+    me = context.me
     sources: list[Source] = []
     for blob in sorted(needed_blobs(router, lot, node), key=lambda blob: -blob.size_bytes):
         if blob.size_bytes <= PUSHED_BYTES_MAX or len(sources) >= SOURCED_BLOBS_MAX:
             break
-        known = router.blob_holders.of(blob.cid)
+        known = context.blob_holders.of(blob.cid)
         if peers := usable_peers(router, known, blob.origin or me, node):
             best = _best_first(router, peers, node, router.delays_from(node, now))[:HOLDERS_MAX]
             sources += [Source(cid, tuple(best)) for cid in blob.parts or (blob.cid,) if best]
     return tuple(sources[:SOURCED_BLOBS_MAX]) or None
 
 
-def record_offer(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> int:
+def record_offer(context: NodeContext, lot: Lot, node: NodeId, now: Instant) -> int:
     """Record that a node is about to fetch a shard's blobs, and return `sent_bytes` for it.
 
     A node that is out of contact is not recorded, because its offer may yet be withdrawn.
     """
-    size_bytes = sent_bytes(router, me, lot, node, now)
+    router = context.router
+    me = context.me
+    size_bytes = sent_bytes(context, lot, node, now)
     if not lot.blobs or PLACEMENT.is_gap(router.delays_from(me, now).get(node, 0)):
         return size_bytes
     for blob in needed_blobs(router, lot, node):
         if node != (blob.origin or me) and blob.size_bytes > PUSHED_BYTES_MAX:
-            router.blob_holders.add(blob.cid, node)
+            context.blob_holders.add(blob.cid, node)
     return size_bytes
 
 
-def sent_bytes(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> int:
-    """Return the number of bytes that a node will fetch from the coordinator `me` for a shard."""
+def sent_bytes(context: NodeContext, lot: Lot, node: NodeId, now: Instant) -> int:
+    """Return the number of bytes that a node will fetch from the coordinator for a shard."""
+    router = context.router
+    me = context.me
     size_bytes = lot.small_bytes
     for blob in needed_blobs(router, lot, node):
-        known = router.blob_holders.of(blob.cid)
+        known = context.blob_holders.of(blob.cid)
         if (blob.origin or me) == me and node not in known:
             sources = [me, *usable_peers(router, known, me, node)]
             if len(sources) > 1:
@@ -75,15 +82,17 @@ def sent_bytes(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant)
 
 
 def predicted_traffic(
-    router: Router, me: NodeId, sink: NodeId, runs: Iterable[tuple[Lot, NodeId]], now: Instant
+    context: NodeContext, sink: NodeId, runs: Iterable[tuple[Lot, NodeId]], now: Instant
 ) -> Traffic:
     """Predict the bytes that some runs move up, down and between satellites. No state changes.
 
     Args:
-        me: The job's coordinator.
+        context: The context of the job's coordinator.
         runs: Each shard with its node, in the order of placement. A blob that an earlier run has
             fetched is available from that run's node.
     """
+    router = context.router
+    me = context.me
     delays_from = cache(partial(router.peek_delays_from, at=now))
     brought = BlobHolders()
     moved: Counter[tuple[NodeId, NodeId]] = Counter()
@@ -92,7 +101,7 @@ def predicted_traffic(
         moved[node, sink] += lot.delivered_bytes
         for blob in needed_blobs(router, lot, node):
             origin = blob.origin or me
-            known = (*router.blob_holders.of(blob.cid), *brought.of(blob.cid))
+            known = (*context.blob_holders.of(blob.cid), *brought.of(blob.cid))
             if node != origin and node not in known:
                 holders = [origin, *usable_peers(router, known, origin, node)]
                 best = _best_first(router, holders, node, delays_from(node)) or [origin]

@@ -8,10 +8,10 @@ from functools import cache, partial
 import numpy as np
 
 from meshd.base.ageing import AgeLimit
+from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
 from meshd.routing.route_rates import bottleneck_bps, measured_byte_ns
-from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
@@ -37,8 +37,10 @@ class TransferCosts:
     only the first hop. The backlog of remote links is learned from the bids of probed nodes.
     """
 
-    def __init__(self, me: NodeId, router: Router) -> None:
-        self.me = me
+    def __init__(self, context: NodeContext) -> None:
+        router = context.router
+        self.context = context
+        self.me = context.me
         self.router = router
         self._sizes: dict[Cid, int] = {}
         self._age = AgeLimit()
@@ -88,7 +90,7 @@ class TransferCosts:
 
     def sending_ns(self, lot: Lot, node: NodeId, now: Instant) -> Duration:
         """Return the time that the first hop or a thin link needs for what a node fetches here."""
-        size_bytes = holders.sent_bytes(self.router, self.me, lot, node, now)
+        size_bytes = holders.sent_bytes(self.context, lot, node, now)
         link = self.router.first_hop_to(node, now) if size_bytes else None
         ns_a_byte = 0.0 if link is None else self.router.link_load.byte_time_ns(link, now)
         if link is not None and self.router.thin_links:
@@ -101,7 +103,7 @@ class TransferCosts:
     def has_locality(self, lots: Sequence[Lot]) -> bool:
         """Return whether some lot has a blob that may not have to come from this node."""
         blobs = [blob for lot in lots for blob in lot.blobs]
-        known = self.router.blob_holders
+        known = self.context.blob_holders
         is_shared = len({blob.cid for blob in blobs}) < len(blobs)
         return is_shared or any(b.origin or b.platform or known.of(b.cid) for b in blobs)
 
@@ -148,7 +150,7 @@ class TransferCosts:
     ) -> dict[Cid, Holders]:
         """Return the live holders of the lots' blobs, each with the time from which it has one."""
         cids = dict.fromkeys(blob.cid for lot in lots for blob in lot.blobs)
-        known = {cid: dict.fromkeys(self.router.blob_holders.of(cid), now) for cid in cids}
+        known = {cid: dict.fromkeys(self.context.blob_holders.of(cid), now) for cid in cids}
         for node, booked in bookings.items():
             for booking in booked:
                 for cid in booking.brought if booking.ready_at > now else ():

@@ -35,11 +35,11 @@ from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.server import PUSHED_BYTES_MIN
+from meshd.network.context import NodeContext
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.routing.route_rates import THIN_BPS
-from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
 from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
 from meshd.scheduler.jobs.coordinator.store import persist_first
@@ -96,25 +96,24 @@ class StandingMember:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         scheduler: Scheduler,
         trust: Trust,
         files: PublishedFiles,
         blobs: Blobs,
     ) -> None:
-        self._me = me
-        self._router = router
+        me = self._me = context.me
+        router = self._router = context.router
         self._scheduler = scheduler
         self._trust = trust
         self._files = files
         self._blobs = blobs
-        self._pace = router.pace
+        self._pace = context.pace
         self._courier = standing_courier(me, PacketLabel.STANDING_REPORTS, OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
         self.duties = self._duties.values()
         """A live view of the standing jobs, for a caller that needs no copy."""
-        self.retries: RetryQueue[tuple[NodeId, JobId], StandingMessage] = RetryQueue(
+        self.retries: RetryQueue[tuple[NodeId, JobId], StandingMessage] = context.retry_queues.new(
             self._courier, ANSWER_BACKOFF
         )
         """The next report of each job that has news, uncollected results or blobs to request."""

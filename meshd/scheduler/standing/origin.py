@@ -33,10 +33,9 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
-from meshd.network.blobs.pins import PinSet
+from meshd.network.context import NodeContext
 from meshd.network.retries import RetryQueue
 from meshd.routing.route_rates import THIN_BPS
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.job_ids import untagged
@@ -102,21 +101,19 @@ class StandingOrigin:
         jobs: The jobs by name, including stopped ones. Callers must not modify them.
     """
 
-    def __init__(
-        self, me: NodeId, router: Router, trust: Trust, stored: PinSet, retention: Retention
-    ) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, trust: Trust, retention: Retention) -> None:
+        me = self._me = context.me
+        router = self._router = context.router
         self._trust = trust
-        self._pace = router.pace
+        self._pace = context.pace
         self._courier = standing_courier(me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router)
-        self._collection = Collection(me, router, trust, stored, retention)
+        self._collection = Collection(me, router, trust, context.pins, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
         self._confirm_at: dict[MemberProgress, Instant] = {}
         """The time at which each member's unconfirmed results are confirmed at the latest."""
-        self.retries: RetryQueue[MemberProgress, StandingMessage] = RetryQueue(
+        self.retries: RetryQueue[MemberProgress, StandingMessage] = context.retry_queues.new(
             self._courier, ANSWER_BACKOFF
         )
         """The next order or stop of each member, unless it has confirmed the stop."""

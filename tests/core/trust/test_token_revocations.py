@@ -10,12 +10,10 @@ from meshd.core import Event, Persist, RecordsLoaded, Started, StatementAccepted
 from meshd.core.trust import revoked_tokens
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.trust import Trust
-from meshd.network.gossip.gossip import Gossip
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.steady_clock import SteadyClock
 from protocols.record import sign
 from protocols.types import HOUR, SECOND, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
+from tests.node.machines import lone_context, new_gossip
 
 YEAR = 365 * 24 * HOUR
 NOW = 56 * YEAR
@@ -32,10 +30,10 @@ class Holder:
 
     def boot(self, now: int) -> None:
         self.now = now
-        self.steady = SteadyClock()
+        context = lone_context(ME)
+        self.steady = context.steady
         self.trust = Trust(ME, TrustPolicy((Operator(ACME), Operator(RIVAL))), modelled_verifier())
-        keys = modelled_signer(ME), modelled_verifier()
-        self.gossip = Gossip(ME, Random(1), *keys, self.trust, LocalHealth(), steady=self.steady)
+        self.gossip = new_gossip(context, Random(1), self.trust)
         self.handle(Started(tuple(self.rows.items())))
 
     def handle(self, event: Event) -> None:

@@ -40,11 +40,11 @@ from meshd.network.forwarding.dialing import UNTRUSTED_RETRY_NS
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
+from meshd.network.gossip.scope import WHOLE_MESH
 from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
-from meshd.routing.local_health import LocalHealth
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.certificate import ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.errors import ProtocolError
 from protocols.gossip import Records
@@ -55,6 +55,7 @@ from protocols.record import Body, LinkState, Presence, Record, Statement, sign
 from protocols.types import HOUR, MINUTE, SECOND, JobId, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.core.trust.trust_policies import EVER, Authority, allowing, hash_of, trusting
+from tests.node.machines import lone_context, new_runner
 
 T0 = 1_000 * HOUR
 """Mission time at which each test starts."""
@@ -280,7 +281,7 @@ def test_a_revoked_or_expired_node_is_reported_once() -> None:
 
 
 def gossip(trust: Trust, rows: tuple[tuple[str, bytes], ...] = ()) -> tuple[Gossip, list[Effect]]:
-    machine = Gossip(ME, Random(1), modelled_signer(ME), KNOWN, trust, LocalHealth())
+    machine = Gossip(lone_context(ME), Random(1), modelled_signer(ME), KNOWN, trust, WHOLE_MESH)
     return machine, machine.handle(Started(rows), T0)
 
 
@@ -421,7 +422,7 @@ def test_a_foreign_operator_gets_a_third_of_the_slots_or_one(slots: int, quota: 
     refusal_of(trust, friend, presence(friend, ACME.certify(friend)))
     for node in (foreigner, other):
         refusal_of(trust, node, presence(node, RIVAL.certify(node)))
-    runner = ShardRunner(ME, WorkPolicy(slots=slots, kinds=("command",)), trust)
+    runner = new_runner(lone_context(ME), WorkPolicy(slots=slots, kinds=("command",)), trust=trust)
 
     def answer(scheduler: NodeId, shard: int, cores: int = 1) -> object:
         offer = Offer(

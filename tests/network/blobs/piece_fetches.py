@@ -5,6 +5,7 @@ from __future__ import annotations
 import protocols
 from meshd.core import Effect, PayloadArrived, PayloadOffered, PieceWritten, Started
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.context import new_context
 from meshd.routing.plan_router import PlanRouter
 from protocols.blob import BlobMessage, Chunk, Want
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -34,7 +35,7 @@ CID = cid_of(DATA)
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(ME, PlanRouter(ME))
+    fetcher = Blobs(new_context(PlanRouter(ME)))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from meshd.core import BlobsHeld, BlobWanted, Effect, OwnerKind, Started
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.context import new_context
 from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid, NodeId
@@ -25,7 +26,7 @@ CID = cid_of(DATA)
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(ME, PlanRouter(ME))
+    fetcher = Blobs(new_context(PlanRouter(ME)))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 

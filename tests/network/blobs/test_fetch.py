@@ -34,6 +34,7 @@ from meshd.network.blobs import blobs as limits
 from meshd.network.blobs import pins
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.paths import WINDOW_BASE
+from meshd.network.context import new_context
 from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Chunk, Missing
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -317,7 +318,7 @@ def test_a_kept_blob_survives_restarts_and_releases() -> None:
     assert blobs.handle(BlobKept(CID, True), T0) == []
     assert want(blobs) == [BlobStored(CID, 0)]
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    restarted = Blobs(ME, PlanRouter(ME))
+    restarted = Blobs(new_context(PlanRouter(ME)))
     restarted.handle(Started(((row.key, b""),), (CID,)), T0)
     assert restarted.next_deadline() is None and restarted.pins.kept() == (CID,)
     removed = [Persist(row.key, None), ReleaseBlob(CID)]

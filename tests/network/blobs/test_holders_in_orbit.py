@@ -69,7 +69,7 @@ def seconds_until(world: World, cid: Cid, *names: str, limit_s: int = 120) -> fl
 
 def copies(world: World, cid: Cid, *names: str) -> float:
     """Return how many copies of a blob the named nodes have received over ground links."""
-    taken = [world.node(name).router.blob_traffic.take([cid]) for name in names]
+    taken = [world.node(name).context.blob_traffic.take([cid]) for name in names]
     return sum(each.up_bytes + each.down_bytes for each in taken if each) / SIZE
 
 
@@ -96,7 +96,7 @@ def test_a_blob_that_all_satellites_want_at_once_goes_up_once(mode: str) -> None
         want(world, name, cid)
     assert seconds_until(world, cid, *SATELLITES) < 2.6
     assert copies(world, cid, *SATELLITES) == pytest.approx(1, abs=0.01)
-    assert len(world.node("g").router.blob_holders.of(cid)) == 4
+    assert len(world.node("g").context.blob_holders.of(cid)) == 4
 
 
 @pytest.mark.long

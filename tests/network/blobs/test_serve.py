@@ -8,6 +8,7 @@ import protocols
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, ReadBlob
 from meshd.network.blobs import server
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.context import new_context
 from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -34,7 +35,7 @@ CID_2 = cid_of(b"2")
 
 
 def machine() -> Blobs:
-    return Blobs(ME, PlanRouter(ME))
+    return Blobs(new_context(PlanRouter(ME)))
 
 
 def request(

@@ -7,12 +7,11 @@ from random import Random
 import protocols
 from meshd.core import Effect, LinkReady, MessageReceived, SendFrame, Started, TimerFired
 from meshd.network.gossip.gossip import Gossip
-from meshd.routing.local_health import LocalHealth
 from protocols.gossip import Records
 from protocols.record import Presence, Record, Statement, sign
 from protocols.types import HOUR, MILLISECOND, SECOND, LinkId, NodeId
-from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.core.trust.trust_policies import open_trust
+from sim.engine.identity import modelled_signer
+from tests.node.machines import lone_context, new_gossip
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -25,9 +24,7 @@ LINK = LinkId(1)
 
 
 def gossip(me: NodeId, rows: tuple[tuple[str, bytes], ...] = ()) -> Gossip:
-    machine = Gossip(
-        me, Random(me), modelled_signer(me), modelled_verifier(), open_trust(me), LocalHealth()
-    )
+    machine = new_gossip(lone_context(me), Random(me))
     machine.handle(Started(rows), T0)
     return machine
 

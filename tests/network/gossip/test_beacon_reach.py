@@ -9,16 +9,14 @@ from msgspec.structs import replace
 
 from meshd.core import LinkReady, MessageReceived, Publish, Started, TimerFired
 from meshd.network.gossip.beacon_reach import BEACON_TICK_NS, CORRECTION_NS
-from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.peer import FLUSH_NS
 from meshd.network.gossip.scope import GossipScope
-from meshd.routing.local_health import LocalHealth
 from protocols.gossip import Records
 from protocols.record import Beacon, Power, PowerStep, Presence, Statement, sign
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, LinkId
-from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.core.trust.trust_policies import open_trust
+from sim.engine.identity import modelled_signer
 from tests.network.gossip.gossip_harness import LINK, T0, A, B, C, Z, sent
+from tests.node.machines import lone_context, new_gossip
 
 IDLE = Beacon(1, 0, 0, 0, 1.0, ("onnx",), Power(15, 333))
 BUSY = replace(IDLE, running=1, queued=3, wait_ns=MINUTE)
@@ -30,8 +28,7 @@ TO_C = LinkId(2)
 def node(*, is_large=True, idle=IDLE):
     """Return node A with links to B and C."""
     scope = GossipScope(has_horizon=lambda: is_large)
-    identity = (modelled_signer(A), modelled_verifier(), open_trust(A))
-    machine = Gossip(A, Random(1), *identity, LocalHealth(), scope)
+    machine = new_gossip(lone_context(A), Random(1), scope=scope)
     machine.handle(Started(()), T0)
     machine.handle(Publish(Presence("a", "", (), idle), HOUR), T0)
     machine.handle(LinkReady(LINK, B, True, 0), T0)

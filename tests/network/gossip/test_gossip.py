@@ -27,9 +27,7 @@ from meshd.network.gossip import anti_entropy, peer, want_list
 from meshd.network.gossip import gossip as limits
 from meshd.network.gossip.beacon_reach import BEACON_TICK_NS
 from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS
-from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
-from meshd.routing.local_health import LocalHealth
 from protocols.bounds import RECORD_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.features import V5, V6
@@ -49,8 +47,7 @@ from protocols.record import (
 )
 from protocols.tag import tag_of
 from protocols.types import HOUR, MILLISECOND, SECOND, LinkId, NodeId
-from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.core.trust.trust_policies import open_trust
+from sim.engine.identity import modelled_signer
 from tests.network.gossip.gossip_harness import (
     LINK,
     T0,
@@ -66,6 +63,7 @@ from tests.network.gossip.gossip_harness import (
     sent,
     settle,
 )
+from tests.node.machines import lone_context, new_gossip
 
 
 def test_own_statement_is_accepted_and_sent_to_neighbours_soon() -> None:
@@ -200,8 +198,9 @@ def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: 
 
 
 def test_a_slow_node_relays_beacons_later_and_other_statements_at_once() -> None:
-    health = LocalHealth()
-    machine = Gossip(A, Random(A), modelled_signer(A), modelled_verifier(), open_trust(A), health)
+    context = lone_context(A)
+    health = context.local_health
+    machine = new_gossip(context, Random(A))
     machine.handle(Started(()), T0)
     machine.handle(LinkReady(LINK, B, True, 0), T0)
     beacon = Beacon(1, 1, 0, SECOND, 1.0, ("onnx",))
@@ -317,9 +316,7 @@ def test_own_sequence_is_never_used_again(lives: list[int]) -> None:
     disk: dict[str, bytes] = {}
     used: list[int] = []
     for count in lives:
-        machine = Gossip(
-            A, Random(1), modelled_signer(A), modelled_verifier(), open_trust(A), LocalHealth()
-        )
+        machine = new_gossip(lone_context(A), Random(1))
         effects = machine.handle(Started(tuple(disk.items())), T0)
         for number in range(count + 1):
             if number:

@@ -7,24 +7,20 @@ from random import Random
 import pytest
 
 from meshd.core import LinkReady, MessageReceived, Started, TimerFired
-from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.reannouncements import ROUNDS
 from meshd.network.gossip.scope import GossipScope
-from meshd.routing.local_health import LocalHealth
 from protocols.gossip import Have, Records
 from protocols.record import Presence
 from protocols.types import HOUR, MINUTE, SECOND
-from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.core.trust.trust_policies import open_trust
 from tests.network.gossip.gossip_harness import LINK, T0, A, B, C, known, record, sent
+from tests.node.machines import lone_context, new_gossip
 from tests.sim.lattice_worlds import mesh
 
 
 def linked(me, peer, *, is_transit=True):
     """Return the gossip of a node in a lattice that has one neighbour and C's first presence."""
     scope = GossipScope((Presence,), 4, is_transit=is_transit)
-    keys = (modelled_signer(me), modelled_verifier())
-    machine = Gossip(me, Random(me), *keys, open_trust(me), LocalHealth(), scope)
+    machine = new_gossip(lone_context(me), Random(me), scope=scope)
     machine.handle(Started(), T0)
     machine.handle(LinkReady(LINK, peer, True, 0), T0)
     machine.handle(MessageReceived(LINK, C, Records((record(C, 1),), 3)), T0)

@@ -24,7 +24,6 @@ from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.saved_statements import SAVED_ROW
-from meshd.routing.local_health import LocalHealth
 from meshd.routing.steady_clock import PROBATION_NS, SteadyClock
 from protocols.certificate import Revocations
 from protocols.gossip import Have, Held
@@ -33,8 +32,8 @@ from protocols.record import Body, LinkState, Statement, sign
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
-from tests.core.trust.trust_policies import open_trust
 from tests.network.gossip.gossip_harness import LINK, A, B, give, presence, record, settle
+from tests.node.machines import lone_context, new_gossip
 
 YEAR = 365 * 24 * HOUR
 NOW = 56 * YEAR
@@ -50,11 +49,11 @@ def boot(
     me: NodeId, now: int, *rows: tuple[str, bytes], trust: Trust | None = None
 ) -> tuple[Gossip, SteadyClock, list[Effect]]:
     """Start gossip at `now`, on a node whose clock showed `NOW` when it last ran."""
-    steady = SteadyClock()
+    context = lone_context(me)
+    steady = context.steady
     row = steady.save(NOW)
     steady.restore([(row.key, row.value or b"")], now)
-    keys = modelled_signer(me), modelled_verifier()
-    machine = Gossip(me, Random(me), *keys, trust or open_trust(me), LocalHealth(), steady=steady)
+    machine = new_gossip(context, Random(me), trust)
     return machine, steady, machine.handle(Started(rows), now)
 
 

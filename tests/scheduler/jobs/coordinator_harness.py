@@ -15,12 +15,15 @@ from meshd.core import (
     ReportJob,
     StatementAccepted,
 )
-from meshd.network.blobs.holds import Holds
+from meshd.network.blobs.blobs import Blobs
+from meshd.network.context import new_context
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
+from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import JobStatus, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
@@ -28,6 +31,7 @@ from protocols.job import Finished, JobMessage, Offer
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
+from tests.core.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""
@@ -99,8 +103,17 @@ class LoneReplicator(JobReplicator):
 def lone_coordinator(router: Router, loads: LoadTable, rng: Random) -> JobCoordinator:
     """Return a coordinator whose jobs are not replicated."""
     me = router.directory.me
-    replicator = LoneReplicator(me, router, loads, lambda job: None, Random(0), Holds())
-    return JobCoordinator(me, router, loads, rng, replicator)
+    context = new_context(router)
+    trust = open_trust(me)
+    return JobCoordinator(
+        context,
+        loads=loads,
+        rng=rng,
+        replicator=LoneReplicator(context, loads, lambda job: None, Random(0)),
+        is_revoked=trust.is_revoked,
+        damage=Damage(me, Blobs(context).repairs),
+        ownership=Ownership(me, trust),
+    )
 
 
 def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:

@@ -9,7 +9,7 @@ from protocols.cid import cid_of
 from protocols.job import Input, JobMessage, Offer
 from protocols.jobspec import Limits
 from protocols.types import SECOND, Cid, JobId, NodeId
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""
@@ -47,7 +47,7 @@ def offer(shard: int = 0, *, blobs: bool = False, lease_s: float = 6.0, epoch: i
 
 
 def make_runner(slots: int = 1, kinds: tuple[str, ...] = ("onnx", "command")) -> ShardRunner:
-    return ShardRunner(ME, WorkPolicy(slots, kinds), open_trust(ME))
+    return new_runner(lone_context(ME), WorkPolicy(slots, kinds))
 
 
 def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:

@@ -25,7 +25,7 @@ from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
 from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import (
     INPUT,
     LEADER,
@@ -50,9 +50,9 @@ def tiny(shard: int, *, blobs: bool = False) -> Offer:
 def busy_runner(*, takes_run_reports: bool = True, blobs: bool = False) -> ShardRunner:
     """Return a runner that stores the model, and holds the shards 0 and 1 for its one slot."""
     policy = WorkPolicy(1, ("onnx", "command"))
-    runner = ShardRunner(
-        ME, policy, open_trust(ME), takes_run_reports=lambda _: takes_run_reports, stored={MODEL}
-    )
+    context = lone_context(ME, [LEADER] if takes_run_reports else [])
+    context.pins.put(MODEL, T0)
+    runner = new_runner(context, policy)
     assert messages(runner.on_offer(LEADER, tiny(0, blobs=blobs), T0)) == [
         (LEADER, Accept(J, 0, 1))
     ]

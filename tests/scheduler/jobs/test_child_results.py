@@ -6,16 +6,16 @@ import msgspec
 
 from meshd.core import BlobWanted
 from meshd.scheduler.jobs.child_host import ChildHost
-from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.children import CHILD_MARK
 from protocols.cid import cid_of
 from protocols.job import ResultReady
 from protocols.types import JobId, NodeId
+from tests.node.machines import lone_sink
 
 
 def test_a_sink_counts_the_results_of_a_child_of_a_retry():
     me = NodeId("me")
-    sink = Sink(me, lambda cid: 0)
+    sink = lone_sink(me, lambda cid: 0, stored=[cid_of(b"0")])
     child = JobId(f"job~2{CHILD_MARK}5c98488c")
     first = ResultReady(
         job=child, shard=0, epoch=1, result=0, name="x", shards=2, output=cid_of(b"0"), holder=me
@@ -29,7 +29,7 @@ def test_a_sink_counts_the_results_of_a_child_of_a_retry():
 
 def test_a_late_result_of_a_deleted_child_is_not_fetched():
     me = NodeId("me")
-    sink = Sink(me, lambda cid: 0)
+    sink = lone_sink(me, lambda cid: 0)
     host = ChildHost(me, None, sink, lambda node: "")
     late = ResultReady(
         job=JobId(f"job{CHILD_MARK}5c98488c"),

@@ -6,13 +6,13 @@ from msgspec.structs import replace
 
 from meshd.orbits.sunlight import SimulatedSun
 from meshd.scheduler.jobs.holder.bidder import REPORTED_WAIT_MAX_NS
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.bounds import DECLARED_SPEED_MIN, WORK_NS_MAX
 from protocols.job import Probe
 from protocols.types import HOUR, SECOND
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import LEADER, ME, T0, messages, offer, run_finished, runs
 
 DUSK = 600 * SECOND
@@ -22,7 +22,7 @@ PROBE = Probe(ask=1, kind="command", priority=5, work_ns=SECOND, hold_ns=0)
 
 
 def on_mains(speed):
-    return ShardRunner(ME, WorkPolicy(1, ("command",), speed=speed), open_trust(ME))
+    return new_runner(lone_context(ME), WorkPolicy(1, ("command",), speed=speed))
 
 
 def on_battery(speed):
@@ -31,7 +31,7 @@ def on_battery(speed):
     supply = SolarSupply(craft, 1, lambda: sun)
     supply.at(DUSK - 30 * SECOND)
     policy = WorkPolicy(1, ("command",), craft=craft, speed=speed)
-    return ShardRunner(ME, policy, open_trust(ME), supply)
+    return new_runner(lone_context(ME), policy, supply)
 
 
 def test_bids_beacons_and_drains_count_a_shard_at_the_declared_speed():

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import Effect, Persist
-from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import Finished, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, NodeId
+from tests.node.machines import lone_sink
 from tests.scheduler.jobs.coordinator_harness import (
     OUT,
     B,
@@ -66,13 +66,13 @@ def test_a_node_that_reports_no_files_confirms_the_output_alone() -> None:
 
 @pytest.mark.parametrize("order", [(OUT, FILES), (FILES, OUT)])
 def test_a_result_is_acknowledged_with_its_files_and_keeps_them(order: tuple[Cid, Cid]) -> None:
-    sink = Sink(D, lambda _: 5)
+    sink = lone_sink(D, lambda _: 5)
     assert [wanted.cid for wanted in sink.on_ready(C, READY, T0)] == [OUT, FILES]
     assert sink.on_blob_stored(order[0], T0) == []
     effects = sink.on_blob_stored(order[1], T0)
     assert messages(effects) == [(C, ResultStored(J, 0, 1, OUT, 10))]
     rows = tuple((row.key, row.value) for row in effects if isinstance(row, Persist))
-    restarted = Sink(D, lambda _: 0)
+    restarted = lone_sink(D, lambda _: 0)
     restarted.restore(rows)
     assert list(restarted.holds.owners) == [OUT, FILES]
     restarted.forget(J)
@@ -80,7 +80,7 @@ def test_a_result_is_acknowledged_with_its_files_and_keeps_them(order: tuple[Cid
 
 
 def test_a_result_whose_files_cannot_be_fetched_is_unavailable() -> None:
-    sink = Sink(D, lambda _: 0)
+    sink = lone_sink(D, lambda _: 0)
     sink.on_ready(C, READY, T0)
     sink.on_blob_stored(OUT, T0)
     effects = sink.on_blob_failed(FILES, "store-full", T0)

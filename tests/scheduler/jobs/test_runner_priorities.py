@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 from msgspec.structs import replace
 
@@ -38,7 +40,7 @@ from protocols.job import (
 )
 from protocols.jobspec import Limits, RunOptions
 from protocols.types import HOUR, SECOND, Instant, NodeId
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import (
     INPUT,
     LEADER,
@@ -60,7 +62,7 @@ OLD = NodeId("old")
 
 def runner_with(slots: int = 1, memory_mb: int = 0, *, is_configured: bool = False) -> ShardRunner:
     policy = WorkPolicy(slots, ("onnx", "command"), True, None, memory_mb, is_configured)
-    return ShardRunner(ME, policy, open_trust(ME), takes_run_reports=lambda node: node != OLD)
+    return new_runner(lone_context(ME, [ME, LEADER, OTHER]), policy)
 
 
 def shard(number: int, priority: int = 5, seconds: int = 2, **limits: int) -> Offer:
@@ -222,7 +224,7 @@ def test_a_late_copy_of_an_offer_does_not_run_beside_its_adopted_shard() -> None
     assert runs(runner.on_offer(LEADER, shard(0), T0)) == []
     assert runner.on_release(LEADER, Release(J, 0, 1, "stale-epoch"), T0) == []
     finished = runner.on_finished(run_finished("j/0/1"), T0)
-    assert sent(finished, Finished) == [Finished(J, 0, 2, "ok", "", OUT, 3, SECOND)]
+    assert sent(finished, Finished) == [Finished(J, 0, 2, "ok", "", OUT, 3, SECOND, receipt=ANY)]
 
 
 # --- overdue runs -------------------------------------------------------------------------------

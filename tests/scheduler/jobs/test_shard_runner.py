@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 from msgspec.structs import replace
 
@@ -17,7 +19,7 @@ from meshd.core import (
 )
 from meshd.scheduler.jobs.holder import admission as limits
 from meshd.scheduler.jobs.holder.bidder import NO_WORK
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from protocols.job import (
     Accept,
@@ -28,7 +30,7 @@ from protocols.job import (
     Renew,
 )
 from protocols.types import MILLISECOND, SECOND, JobId
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import (
     INPUT,
     LEADER,
@@ -70,7 +72,9 @@ def test_a_shard_is_accepted_fetched_run_and_reported() -> None:
         )
     ]
     finished = runner.on_finished(run_finished("j/0/1"), T0)
-    assert messages(finished) == [(LEADER, Finished(J, 0, 1, "ok", "", OUT, 3, SECOND))]
+    assert messages(finished) == [
+        (LEADER, Finished(J, 0, 1, "ok", "", OUT, 3, SECOND, receipt=ANY))
+    ]
     released = runner.on_release(LEADER, Release(J, 0, 1, "delivered"), T0)
     assert released == [FlushBlobs()] and not runner.holds.owners
     assert runner.view() == ()
@@ -116,12 +120,12 @@ def test_unreleased_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     ],
 )
 def test_unwelcome_work_is_declined(policy: WorkPolicy, code: str) -> None:
-    runner = ShardRunner(ME, policy, open_trust(ME))
+    runner = new_runner(lone_context(ME), policy)
     assert messages(runner.on_offer(LEADER, offer(), T0)) == [(LEADER, Decline(J, 0, 1, code))]
 
 
 def test_own_work_is_not_remote() -> None:
-    runner = ShardRunner(ME, WorkPolicy(1, ("command",), remote=False), open_trust(ME))
+    runner = new_runner(lone_context(ME), WorkPolicy(1, ("command",), remote=False))
     assert messages(runner.on_offer(ME, offer(), T0)) == [(ME, Accept(J, 0, 1))]
 
 

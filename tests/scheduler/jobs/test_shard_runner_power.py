@@ -14,7 +14,7 @@ from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.job import Accept, Decline, JobMessage, Offer
 from protocols.jobspec import Limits
 from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 
 ME = NodeId("me")
 """The node under test."""
@@ -46,7 +46,7 @@ def make_runner() -> ShardRunner:
     """Return a runner whose battery is full at dusk."""
     supply = SolarSupply(BENCH, 1, lambda: SUN)
     supply.at(DUSK - 30 * SECOND)
-    return ShardRunner(ME, WorkPolicy(1, ("command",), craft=BENCH), open_trust(ME), supply)
+    return new_runner(lone_context(ME), WorkPolicy(1, ("command",), craft=BENCH), supply)
 
 
 def messages(effects: list[Effect]) -> list[JobMessage]:
@@ -99,7 +99,7 @@ def test_a_battery_that_drains_as_predicted_is_not_published() -> None:
     craft = SPACECRAFT["odc"]
     nights = SimulatedSun(95 * MINUTE, 36 * MINUTE)
     policy = WorkPolicy(1, ("command",), craft=craft)
-    runner = ShardRunner(ME, policy, open_trust(ME), SolarSupply(craft, 1, lambda: nights))
+    runner = new_runner(lone_context(ME), policy, SolarSupply(craft, 1, lambda: nights))
     runner.beacon_publisher.set_known(policy.idle)
     assert len(runner.beacon(40 * MINUTE)) == 1
     for minute in range(41, 300):
@@ -110,7 +110,7 @@ def test_a_battery_that_drains_as_predicted_is_not_published() -> None:
 def test_a_shard_draws_the_power_of_all_its_slots() -> None:
     def joules(cores: int) -> float:
         supply = SolarSupply(BENCH, 4, lambda: SUN)
-        runner = ShardRunner(ME, WorkPolicy(4, ("command",), craft=BENCH), open_trust(ME), supply)
+        runner = new_runner(lone_context(ME), WorkPolicy(4, ("command",), craft=BENCH), supply)
         wide = replace(offer(1, DAWN + MINUTE), limits=Limits(cores=cores))
         assert [run.speed for run in runs(runner.on_offer(LEADER, wide, DAWN))] == [1.0]
         return supply.totals(DAWN + SECOND).energy_j

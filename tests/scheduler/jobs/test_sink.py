@@ -20,6 +20,7 @@ from meshd.scheduler.jobs.sink.sink import Sink
 from protocols.cid import cid_of
 from protocols.job import JobMessage, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, JobId, NodeId
+from tests.node.machines import lone_sink
 
 T0 = 1_000 * SECOND
 """The time at which each test starts."""
@@ -49,7 +50,7 @@ def ready(output: Cid = OUT, epoch: int = 1, holder: NodeId = B, shard: int = 0)
 
 
 def make_sink() -> Sink:
-    return Sink(ME, {OUT: 12, OTHER: 0}.__getitem__)
+    return lone_sink(ME, {OUT: 12, OTHER: 0}.__getitem__, stored=(OUT, OTHER))
 
 
 def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
@@ -135,7 +136,7 @@ def test_a_full_sink_evicts_its_oldest_ended_job_even_after_a_restart(monkeypatc
     sink = make_sink()
     # The state of a service, a job that lacks a result, one that runs here, and five whole jobs.
     for at, job in enumerate(("s.1", "part", "running", "z", "y", "x", "w", "v")):
-        sink = Sink(ME, lambda cid: 0, has_ended={"running": False}.get)
+        sink = lone_sink(ME, lambda cid: 0, has_ended={"running": False}.get)
         sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)))
         result = ResultReady(JobId(job), 0, 1, 0, job, 1 + (job == "part"), OUT, B)
         effects = sink.on_ready(LEADER, result, T0 + at) + sink.on_blob_stored(OUT, T0 + at)

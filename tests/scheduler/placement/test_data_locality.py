@@ -74,7 +74,7 @@ def test_a_blob_in_orbit_draws_work_away_from_a_busy_station() -> None:
     broker_of(world).transfer_costs.set_size(BLOB, 2 * MB)
     spec = JobSpec("job", "command", (ShardSpec(BLOB),) * 3, estimate_s=2)
     assert placed(world, spec) == [("ground", 2), ("ground", 4), ("ground", 6)]
-    world.node("ground").router.blob_holders.add(BLOB, world.host("b").id)
+    world.node("ground").context.blob_holders.add(BLOB, world.host("b").id)
     assert sorted(placed(world, spec)) == [("a", 2), ("b", 2), ("ground", 2)]
 
 
@@ -150,7 +150,7 @@ def test_a_node_that_declines_a_shard_is_no_holder_of_its_input(
     job = world.submit("ground", JobSpec("job", "command", (ShardSpec(cid),), guardians=1))
     world.run_for(SECOND // 10)
     assert steps(world, job, "offered")
-    assert not world.node("ground").router.blob_holders.of(cid)
+    assert not world.node("ground").context.blob_holders.of(cid)
 
 
 @pytest.mark.long
@@ -187,13 +187,13 @@ def test_stealing_does_not_drag_data_to_the_ground(thief: str, moves: bool) -> N
 
 def test_offers_name_only_earlier_holders_and_only_to_nodes_that_can_use_them() -> None:
     world = mesh(ground=0, a=1, b=1, old=1)
-    router = world.node("ground").router
-    ground, a, b, old = (world.host(name).id for name in ("ground", "a", "b", "old"))
+    context = world.node("ground").context
+    a, b, old = (world.host(name).id for name in ("a", "b", "old"))
     lot = Lot(SECOND, size_bytes=2 * MB + 7, blobs=(Blob(BLOB, 2 * MB),))
 
     def offer(node: NodeId) -> tuple[object, int]:
-        sources = holders.sources_for(router, ground, lot, node, world.now)
-        return sources, holders.record_offer(router, ground, lot, node, world.now)
+        sources = holders.sources_for(context, lot, node, world.now)
+        return sources, holders.record_offer(context, lot, node, world.now)
 
     assert offer(a) == (None, 2 * MB + 7)
     assert offer(b) == ((Source(BLOB, (a,)),), 7)
@@ -203,13 +203,13 @@ def test_offers_name_only_earlier_holders_and_only_to_nodes_that_can_use_them() 
 
 def test_predicted_traffic_counts_each_link_that_a_byte_crosses() -> None:
     world = mesh(ground=0, a=1, b=1)
-    router = world.node("ground").router
+    context = world.node("ground").context
     ground, a, b = (world.host(name).id for name in ("ground", "a", "b"))
     lot = Lot(SECOND, size_bytes=2 * MB, output_bytes=300, blobs=(Blob(BLOB, 2 * MB),))
     runs = [(replace(lot, output_stays=True), a), (lot, b), (lot, b)]
-    traffic = holders.predicted_traffic(router, ground, ground, runs, world.now)
+    traffic = holders.predicted_traffic(context, ground, runs, world.now)
     assert traffic == Traffic(2 * MB, 2 * 300, 2 * MB + 2 * 300)
-    assert router.blob_holders.of(BLOB) == ()
+    assert context.blob_holders.of(BLOB) == ()
 
 
 # --- sizes ----------------------------------------------------------------------------------------

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from meshd.core import Publish
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.candidates import Candidate
 from protocols.errors import ProtocolError
 from protocols.record import Beacon, Record, Statement, read
 from protocols.types import SECOND, NodeId
-from tests.core.trust.trust_policies import open_trust
+from tests.node.machines import lone_context, new_runner
 from tests.scheduler.placement.placed_shards import place
 
 T0 = 1_000 * SECOND
@@ -45,7 +45,7 @@ def test_a_beacon_with_an_absurd_number_of_slots_is_refused() -> None:
 def test_a_node_without_remote_work_publishes_no_kinds(
     remote: bool, kinds: tuple[str, ...]
 ) -> None:
-    runner = ShardRunner(NodeId("a"), WorkPolicy(slots=2, remote=remote), open_trust(NodeId("a")))
+    runner = new_runner(lone_context(NodeId("a")), WorkPolicy(slots=2, remote=remote))
     (published,) = runner.beacon(T0)
     assert isinstance(published, Publish) and isinstance(published.body, Beacon)
     assert published.body.kinds == kinds

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import PlanLoaded, StatementAccepted
+from meshd.network.context import new_context
 from meshd.orbits.contacts.plan import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.placement import transfer_cost as limits
@@ -49,7 +50,7 @@ def transfer_costs() -> TransferCosts:
     router.handle(PlanLoaded(plan), T0)
     for node, site in zip((ME, LEFT, BEYOND, RIGHT), plan.names, strict=True):
         router.handle(StatementAccepted(node, Presence(node, site, ()), T0), T0)
-    return TransferCosts(ME, router)
+    return TransferCosts(new_context(router))
 
 
 def place_shards(costs: TransferCosts, shards: int) -> list[NodeId]:

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from meshd.core import PlanLoaded, StatementAccepted
+from meshd.network.context import new_context
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.placement.auction import Auctioneer
@@ -39,7 +40,7 @@ def broker_of_a_busy_star() -> ResourceBroker:
         router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
         busy = int(site < BUSY)
         loads.on_beacon(node, Beacon(1, busy, 0, busy * MINUTE, 1.0, ("onnx",)), T0)
-    costs = TransferCosts(NAMES[0], router)
+    costs = TransferCosts(new_context(router))
     return ResourceBroker(NAMES[0], loads, PlacementConstraints(router), costs, Random(1))
 
 

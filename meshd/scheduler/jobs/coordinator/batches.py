@@ -76,7 +76,7 @@ class ShardBatcher:
         ]
         for node, shards in self._batches(job, idle[: len(job.batch_sizes)], now):
             if shards:
-                record_offer(self.router, costs.me, lot, node, now)
+                record_offer(costs.context, lot, node, now)
             yield node, shards
 
     def _batches(

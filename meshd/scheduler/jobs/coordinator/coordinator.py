@@ -28,9 +28,7 @@ from meshd.core import (
     ReportJob,
 )
 from meshd.core.storage import DAMAGED
-from meshd.network.blobs.holds import Holds
-from meshd.network.blobs.repairs import Repairs
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs import attempts
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.backups import Backups
@@ -130,35 +128,38 @@ class JobCoordinator:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
+        *,
         loads: LoadTable,
         rng: Random,
         replicator: JobReplicator,
+        is_revoked: Callable[[NodeId], bool],
+        damage: Damage,
+        ownership: Ownership,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
-        is_revoked: Callable[[NodeId], bool] = lambda node: False,
-        repairs: Repairs | None = None,
-        ownership: Ownership | None = None,
     ) -> None:
-        self._me = me
+        router = context.router
+        me = self._me = context.me
         self._is_revoked = is_revoked
-        self._ownership = ownership or Ownership(me)
+        self._ownership = ownership
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
-        self.store = JobStore(me, router.steady)
-        rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
-        self.holds = holds = repairs.holds if repairs else Holds()
-        self._damage = Damage(me, repairs)
-        self._leases = Leases(me, router, loads, self.store, replicator, rule, self._damage, holds)
+        self.store = JobStore(me, context.steady)
+        rule = OwnPlacement(placement, rng, context.directory.name_of) if placement else None
+        self.holds = context.holds
+        self._damage = damage
+        self._leases = Leases(context, loads, self.store, replicator, rule, damage)
         self._grants = self._leases.grants
         self._sink_failover = SinkFailover(
             me, router, self.store, self.deliveries, replicator, is_revoked
         )
         constraints = PlacementConstraints(router)
-        transfer_costs = TransferCosts(me, router)
-        self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
+        transfer_costs = TransferCosts(context)
+        self.broker = ResourceBroker(
+            me, loads, constraints, transfer_costs, rng, context.pace, rule
+        )
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
@@ -170,7 +171,7 @@ class JobCoordinator:
         self._starts = FollowerStarts(self.store, replicator, rng)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
-        self._blobs = JobBlobs(me, holds, replicator, self._leases.checkpoints)
+        self._blobs = JobBlobs(me, self.holds, replicator, self._leases.checkpoints)
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
         self._splitter = self.sizer and Splitter(

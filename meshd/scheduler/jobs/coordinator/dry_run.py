@@ -76,8 +76,9 @@ class DryRun:
         now: Instant,
     ) -> None:
         self._broker = _broker_with_sizes(broker, spec, sizes)
-        self._router = broker.transfer_costs.router
-        self._me = self._router.directory.me
+        self._context = broker.transfer_costs.context
+        self._router = self._context.router
+        self._me = self._context.me
         self._spec = spec
         self._assess = assess
         self._now = now
@@ -254,7 +255,7 @@ class DryRun:
             for row, lot in zip(rows, self._broker.lots(self.request(rows)), strict=True)
             if (run := self.runs.get(row))
         ]
-        traffic = predicted_traffic(self._router, self._me, self._sink, runs, self._now)
+        traffic = predicted_traffic(self._context, self._sink, runs, self._now)
         return traffic, sum(not (lot.output_bytes or lot.output_stays) for lot, _ in runs)
 
     def _as_fetched(self, lot: Lot, row: int, node: NodeId) -> Lot:
@@ -263,7 +264,7 @@ class DryRun:
         A blob that the origin sends too quickly to be worth a referral is a different blob for each
         node. The sink fetches no output of a verification copy.
         """
-        holders = self._router.blob_holders
+        holders = self._context.blob_holders
         blobs = tuple(
             blob
             if holders.has(node, blob.cid)
@@ -287,8 +288,7 @@ def _broker_with_sizes(
     The node's own table must not change outside an event, or a replay would diverge.
     """
     broker = copy(broker)
-    router = broker.transfer_costs.router
-    costs = broker.transfer_costs = TransferCosts(router.directory.me, router)
+    costs = broker.transfer_costs = TransferCosts(broker.transfer_costs.context)
     for cid, size in sizes.items():
         costs.set_size(cid, size or 0)
     for manifest, parts in (spec.parts or {}).items():

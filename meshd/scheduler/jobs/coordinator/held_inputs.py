@@ -7,7 +7,7 @@ run while an outage of the holder, or a partition of this node, can explain the 
 
 from __future__ import annotations
 
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.source_names import describe_input
@@ -34,8 +34,9 @@ REVIEW_MAX_NS = MINUTE
 class HeldInputs:
     """Finds a node that still has the published input of a shard."""
 
-    def __init__(self, router: Router) -> None:
-        self._router = router
+    def __init__(self, context: NodeContext) -> None:
+        self._blob_holders = context.blob_holders
+        self._router = context.router
         self._missed: dict[NodeId, tuple[Instant, Instant]] = {}
         """The issue time of each missing holder's presence, and the start of the wait for it."""
 
@@ -44,7 +45,7 @@ class HeldInputs:
         shard = job.spec_of(number)
         if not shard.held_by or shard.input is None:
             return None
-        nodes = (shard.held_by, *self._router.blob_holders.of(shard.input))
+        nodes = (shard.held_by, *self._blob_holders.of(shard.input))
         return next((node for node in nodes if not self._is_gone(node)), None)
 
     def at_copies(
@@ -53,7 +54,7 @@ class HeldInputs:
         """Return a row's inputs, with another copy for each gathered one whose holder is gone."""
         moved = []
         for each in inputs[: len(job.spec_of(number).gathered or ())]:
-            nodes = (each.node, *self._router.blob_holders.of(each.cid))
+            nodes = (each.node, *self._blob_holders.of(each.cid))
             living = (node for node in nodes if not self._is_gone(node))
             moved.append(Input(each.cid, next(living, each.node)))
         return (*moved, *inputs[len(moved) :])
@@ -104,7 +105,7 @@ class HeldInputs:
             return False
         if shard.input is None or shard.input not in message:
             return False
-        holders = self._router.blob_holders
+        holders = self._blob_holders
         if node := job.shards[number].holder:
             holders.discard(shard.input, node)
         if code == "blob-missing" and (source := self.source(job, number)):

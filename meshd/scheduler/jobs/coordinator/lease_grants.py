@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import is_in_orbit
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import offers, returning_holders, stages
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder, FormerLease
@@ -88,8 +88,7 @@ class LeaseGrants:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         loads: LoadTable,
         store: JobStore,
         replicator: JobReplicator,
@@ -97,16 +96,17 @@ class LeaseGrants:
         checkpoints: Checkpoints,
         held_inputs: HeldInputs,
     ) -> None:
+        self._context = context
         self._rule = rule
-        self._me = me
-        self._router = router
+        me = self._me = context.me
+        router = self._router = context.router
         self._loads = loads
         self._store = store
         self._replicator = replicator
         self._constraints = PlacementConstraints(router)
         self._deadlines = LeaseDeadlines(me, router, loads)
         self._checkpoints = checkpoints
-        self.messenger = JobMessenger(me, PacketLabel.LEASES, router.pace)
+        self.messenger = JobMessenger(me, PacketLabel.LEASES, context.pace)
         self._held_inputs = held_inputs
         self._leaders = replicator.possible_leaders
         self._redirected: tuple[Instant, NodeId, JobId] | None = None
@@ -135,7 +135,7 @@ class LeaseGrants:
         if not self._may_offer(job, shard, node, now):
             return []
         offer = self._lease(job, shard, node, now, lot, booking)
-        haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
+        haul_bytes = holders.record_offer(self._context, lot, node, now)
         return self._send_lease(job, offer, now, haul_bytes)
 
     def grant_batch(
@@ -248,7 +248,7 @@ class LeaseGrants:
             offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
             expected_ns=lot.work_ns,
             options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
-            sources=holders.sources_for(self._router, self._me, lot, node, now),
+            sources=holders.sources_for(self._context, lot, node, now),
         )
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
@@ -432,7 +432,7 @@ class LeaseGrants:
             return self.reclaim(job, decline.shard, decline.code, now)
         booking = job.watches[decline.shard].booking
         for cid in booking.brought if booking and phase is Phase.OFFERED else ():
-            self._router.blob_holders.discard(cid, node)
+            self._context.blob_holders.discard(cid, node)
         cause = Cause.RETURNED if phase is Phase.HELD else Cause.DECLINED
         job.set_back(decline.shard, Setback(cause, node, decline.code, decline.until))
         return self.reclaim(job, decline.shard, decline.code, now)

@@ -13,9 +13,8 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
-from meshd.network.blobs.holds import Holds
+from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import total_traffic
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import unpassed_files, verification
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
@@ -56,26 +55,26 @@ class Leases:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         loads: LoadTable,
         store: JobStore,
         replicator: JobReplicator,
         rule: OwnPlacement | None,
         damage: Damage,
-        holds: Holds,
     ) -> None:
         self._loads = loads
-        self._directory = router.directory
+        self._directory = context.directory
         self._store = store
         self._replicator = replicator
-        inputs = HeldInputs(router)
-        self.checkpoints = checkpoints = Checkpoints(me, store, replicator, holds, router.pace)
-        self.grants = LeaseGrants(me, router, loads, store, replicator, rule, checkpoints, inputs)
-        self.deliveries = Deliveries(router, loads, store, self.grants, checkpoints)
-        self.reuse = Reuse(router.directory, loads.gaps, store, replicator, self.grants)
+        inputs = HeldInputs(context)
+        self.checkpoints = checkpoints = Checkpoints(
+            context.me, store, replicator, context.holds, context.pace
+        )
+        self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
+        self.deliveries = Deliveries(context.router, loads, store, self.grants, checkpoints)
+        self.reuse = Reuse(context.directory, loads.gaps, store, replicator, self.grants)
         self.setbacks = Setbacks(
-            router.directory, store, replicator, self.grants, checkpoints, inputs, damage
+            context.directory, store, replicator, self.grants, checkpoints, inputs, damage
         )
 
     def on_message(

@@ -265,17 +265,17 @@ class Setbacks:
 class Damage:
     """Judges the failures of runs that name a blob, on the job's coordinator."""
 
-    def __init__(self, me: NodeId, repairs: Repairs | None) -> None:
+    def __init__(self, me: NodeId, repairs: Repairs) -> None:
         self._me = me
         self._repairs = repairs
 
     def was_damaged(self, cid: Cid) -> bool:
         """Return whether this node's copy of a blob has been damaged."""
-        return self._repairs is not None and self._repairs.pins.was_damaged(cid)
+        return self._repairs.pins.was_damaged(cid)
 
     def is_beyond_repair(self, cid: Cid) -> bool:
         """Return whether this node's copy of a blob is damaged, and nothing is replacing it."""
-        return self._repairs is not None and self._repairs.is_beyond_repair(cid)
+        return self._repairs.is_beyond_repair(cid)
 
     def cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cid | None:
         """Return the damaged blob that has made a run fail, or None if it had another cause.

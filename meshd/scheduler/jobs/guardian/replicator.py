@@ -22,9 +22,8 @@ from meshd.base.timers import Timers
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy
-from meshd.network.blobs.holds import Holds
+from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import total_traffic
-from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.departed import DepartedJobs
@@ -152,26 +151,25 @@ class JobReplicator:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         loads: LoadTable,
         coordinated: Callable[[JobId], LedJob | None],
         rng: Random,
-        holds: Holds,
     ) -> None:
-        self._holds = holds
+        self._blob_traffic = context.blob_traffic
+        self._holds = context.holds
         self._coordinated = coordinated
-        self._me = me
-        self._router = router
+        me = self._me = context.me
+        router = self._router = context.router
         self._routes = routes = GuardianRoutes(me, router, loads.gaps)
-        self._supports = router.directory.supports
+        self._supports = context.directory.supports
         self._loads = loads
-        self._pace = router.pace
+        self._pace = context.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(
             me, PacketLabel.REPLICATION, GUARD_PORT, protocols.GUARD, lifetime_ns
         )
-        self._table = ReplicaTable(me, holds)
+        self._table = ReplicaTable(me, context.holds)
         self.replicas = self._table.replicas
         self.live = self._table.live
         self.identities = self._table.identities
@@ -487,7 +485,7 @@ class JobReplicator:
         effects: list[Effect] = []
         for name, replica in self._table.end_fetch(cid, is_stored=True):
             if not replica.leads and self._router.geometry.names:
-                traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
+                traffic = (replica.traffic.get(self._me), self._blob_traffic.take([cid]))
                 replica.traffic[self._me] = total_traffic(traffic)
             effects += replica.fetch(self._me)
             effects += self._after(name, replica, RaftOutput(), now)

@@ -31,7 +31,7 @@ class Renewals:
     coordinator expects none sooner, because it predicts the same contact.
     """
 
-    def __init__(self, me: NodeId, gaps: Gaps | None) -> None:
+    def __init__(self, me: NodeId, gaps: Gaps) -> None:
         self._me = me
         self._gaps = gaps
         self.due_at: Instant | None = None
@@ -45,7 +45,7 @@ class Renewals:
 
     def gap_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when a message to a node arrives, or None if the node is in contact."""
-        return self._gaps.arrival(node, now) if self._gaps else None
+        return self._gaps.arrival(node, now)
 
     def on_packet_lost(self, lost: PayloadLost) -> None:
         """Send the next renewal of an unreached coordinator's leases to the guardians as well.

@@ -14,9 +14,7 @@ from protocols.types import Cid, NodeId
 class ShardHolds:
     """Holds each shard's blobs under its lease, and keeps it from the queue until all have come."""
 
-    def __init__(
-        self, holds: Holds, receipts: ReceiptSigner | None, stored: Container[Cid] = ()
-    ) -> None:
+    def __init__(self, holds: Holds, receipts: ReceiptSigner, stored: Container[Cid]) -> None:
         self._stored = stored
         self._holds = holds
         self._receipts = receipts
@@ -63,7 +61,7 @@ class ShardHolds:
         """Record a blob's arrival, and charge its transfer to the first shard that lacks it."""
         for shard in self.awaiting(cid):
             shard.missing = tuple(other for other in shard.missing if other != cid)
-            shard.byte_hops += self._receipts.take_byte_hops(cid) if self._receipts else 0
+            shard.byte_hops += self._receipts.take_byte_hops(cid)
 
     def take_ready(self) -> list[Lease]:
         """Mark the shards that have got all their inputs as queued, and return their leases."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from math import inf
-
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import Effect, ShardFinished
 from meshd.network.blobs.server import pushed_bytes_max
+from meshd.network.context import NodeContext
 from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.renewals import Renewals
@@ -17,6 +15,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.power.supply import Usage
+from protocols.abilities import RECEIPT_BATCHES
 from protocols.job import CheckpointSaved, Finished, Leased, LogOutput, Renew
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.types import MILLISECOND, Instant, NodeId
@@ -26,27 +25,21 @@ ACCEPT_DELAY_NS = 10 * MILLISECOND
 
 
 class ShardReports:
-    """Sends the reports on a node's shards. The ends of tiny shards are reported in batches.
-
-    Args:
-        accepts_batches: Returns whether a coordinator understands a batch of receipts.
-    """
+    """Sends the reports on a node's shards. The ends of tiny shards are reported in batches."""
 
     def __init__(
         self,
-        me: NodeId,
+        context: NodeContext,
         messenger: JobMessenger,
         renewals: Renewals,
-        receipts: ReceiptSigner | None,
-        rates: RouteRates | None,
-        accepts_batches: Callable[[NodeId], bool],
+        receipts: ReceiptSigner,
     ) -> None:
-        self._me = me
+        me = self._me = context.me
         self._messenger = messenger
         self._renewals = renewals
         self._receipts = receipts
-        self._rates = rates
-        self._accepts_batches = accepts_batches
+        self._rates = RouteRates(me, context.router)
+        self._directory = context.directory
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
         self.due_at: Instant | None = None
@@ -106,9 +99,7 @@ class ShardReports:
             has_more: Whether further shards of the same job are queued here.
         """
         receipts = self._receipts
-        receipt = None
-        if receipts is not None:
-            receipt = receipts.receipt(shard.lease, event, usage, shard.byte_hops, now)
+        receipt = receipts.receipt(shard.lease, event, usage, shard.byte_hops, now)
         shard.finished = Finished(
             *shard.lease,
             code=event.code,
@@ -120,11 +111,15 @@ class ShardReports:
             out_files=None if event.out_files is UNSET else event.out_files,
             out_files_bytes=event.out_files_bytes or None,
             urgent=event.urgent or None,
-            traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]) if receipts else None,
+            traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]),
         )
         # Delay the report only if no shard needs this output and the leader supports batches.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
-        is_batched = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
+        is_batched = (
+            is_tiny
+            and shard.offer.sink
+            and self._directory.supports(shard.scheduler, RECEIPT_BATCHES)
+        )
         effects = [] if is_batched else self.flush(now)
         self._unreported.append((shard, receipt, event.data))
         if is_batched and has_more and len(self._unreported) < BATCH_SHARDS_MAX:
@@ -143,7 +138,7 @@ class ShardReports:
         self._unreported = []
         self.due_at = None
         receipts = [receipt for _, receipt, _ in ended if receipt is not None]
-        signed = iter(self._receipts.sign(receipts) if receipts and self._receipts else ())
+        signed = iter(self._receipts.sign(receipts) if receipts else ())
         effects = self._confirm(now) if self._unconfirmed else []
         for shard, receipt, data in ended:
             assert shard.finished is not None
@@ -154,7 +149,7 @@ class ShardReports:
             output = shard.finished.output
             sink = shard.offer.sink
             if output is not None and data is not None and sink not in (None, self._me):
-                rate_bps = self._rates.to_bps(sink, now) if self._rates else inf
+                rate_bps = self._rates.to_bps(sink, now)
                 if len(data) <= pushed_bytes_max(rate_bps):
                     effects.append(self._messenger.push(sink, output, data, now))
             effects.append(sent)

@@ -10,14 +10,15 @@ informs the coordinators. Worker processes are controlled through the effects `R
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Iterator
+from functools import partial
 from operator import itemgetter
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.timers import Timers
-from meshd.base.waits import REAL_TIME, Pace
+from meshd.base.waits import Pace
 from meshd.core import (
     Effect,
     FlushBlobs,
@@ -30,10 +31,7 @@ from meshd.core import (
 )
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
-from meshd.network.blobs.holds import Holds
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.outages import Outages
-from meshd.routing.route_rates import RouteRates
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
 from meshd.scheduler.jobs.holder.admission import ShardAdmission
 from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
@@ -57,13 +55,15 @@ from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS, earliest
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
-from meshd.scheduler.power.supply import Mains, PowerSupply
+from meshd.scheduler.power.supply import PowerSupply
+from protocols.abilities import RUN_REPORTS
 from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
@@ -106,43 +106,32 @@ class ShardRunner:
     """Accepts, queues and runs shards within the node's slots, and publishes the node's load.
 
     Args:
-        features: Returns the features that this node advertises, which name its platforms.
         forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
-        takes_run_reports: Returns whether a coordinator has `abilities.RUN_REPORTS`. Such a node
-            also takes a `Renew` in place of an `Accept`.
-        stored: A live view of the blobs that are completely stored.
     """
 
     def __init__(
         self,
-        me: NodeId,
+        context: NodeContext,
+        *,
         policy: WorkPolicy,
         trust: Trust,
-        supply: PowerSupply | None = None,
-        receipts: ReceiptSigner | None = None,
-        pace: Pace = REAL_TIME,
-        health: LocalHealth | None = None,
-        accepts_batches: Callable[[NodeId], bool] = lambda node: False,
-        features: Callable[[], Sequence[str]] = tuple,
-        outages: Outages | None = None,
-        gaps: Gaps | None = None,
-        rates: RouteRates | None = None,
-        forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
-        takes_run_reports: Callable[[NodeId], bool] = lambda node: False,
-        holds: Holds | None = None,
-        stored: Container[Cid] = (),
+        supply: PowerSupply,
+        receipts: ReceiptSigner,
+        gaps: Gaps,
+        forecast_end: Callable[[Instant], Instant | None],
     ) -> None:
-        self._takes_run_reports = takes_run_reports
+        me = self._me = context.me
+        pace = context.pace
+        self._directory = context.directory
         self._forecast_end = forecast_end
-        self._features = features
-        self._outages = outages or Outages(me)
-        self.holds = holds or Holds()
-        self._blobs = ShardHolds(self.holds, receipts, stored)
-        self._me = me
+        self._features = partial(advertised_by, context.router, me)
+        self._outages = context.outages
+        self.holds = context.holds
+        self._blobs = ShardHolds(self.holds, receipts, context.pins)
         self.policy = policy
-        self.supply = supply or Mains()
+        self.supply = supply
         self._receipts = receipts
-        self._health = health or LocalHealth()
+        self._health = context.local_health
         self._messenger = JobMessenger(me, PacketLabel.SHARD_RUNNER, pace)
         self.handed_back: deque[Lease] = deque(maxlen=QUEUE_MAX)
         """The latest leases that were returned, perhaps within the event that accepted them."""
@@ -157,9 +146,7 @@ class ShardRunner:
         self.renewals = Renewals(me, gaps)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
-        self._reports = ShardReports(
-            me, self._messenger, self.renewals, receipts, rates, accepts_batches
-        )
+        self._reports = ShardReports(context, self._messenger, self.renewals, receipts)
         self._start_idle(pace)
 
     def _start_idle(self, pace: Pace) -> None:
@@ -253,7 +240,7 @@ class ShardRunner:
             effects += self._start(now)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         may_delay = is_in_batch and offer.sink and offer.waits_ns is None
-        if may_delay and self._takes_run_reports(scheduler):
+        if may_delay and self._directory.supports(scheduler, RUN_REPORTS):
             return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
         return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
 
@@ -274,7 +261,7 @@ class ShardRunner:
         """Record an accepted shard, and queue its task if it has one."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        if offer.state is not None and self._takes_run_reports(scheduler):
+        if offer.state is not None and self._directory.supports(scheduler, RUN_REPORTS):
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
         if task is not None:
@@ -401,7 +388,7 @@ class ShardRunner:
         self._job_deadlines.set(lease, shard.offer.ends_at)
         if shard.state is RunState.RUNNING:
             self._watch_run(shard, now)
-        if shard.finished is not None and self._receipts is not None:
+        if shard.finished is not None:
             shard.finished = self._receipts.renewed(shard.finished)
         messages = [Accept(*lease), *shard.saved[-1:], shard.finished]
         return reports + [self._messenger.send(leader, m, now) for m in messages if m is not None]
@@ -421,7 +408,7 @@ class ShardRunner:
         effects: list[Effect] = []
         for shard in self._blobs.awaiting(cid):
             is_cut_off = shard.lost and code == "fetch-timeout"
-            if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
+            if is_cut_off and self._gaps.is_intermittent(shard.scheduler, now):
                 effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
             elif is_cut_off or (shard.lost and shard.offer.guardians):
                 effects += self._drop(shard.lease, now)
@@ -483,7 +470,7 @@ class ShardRunner:
         if shard is None:
             return []
         inputs = shard.inputs_digest if shard.offer.inputs else None
-        wants_ack = self._takes_run_reports(shard.scheduler) or None
+        wants_ack = self._directory.supports(shard.scheduler, RUN_REPORTS) or None
         latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
         shard.saved = (*shard.saved, latest)[-SAVED_MAX:]
         self._blobs.update(shard)
@@ -656,7 +643,7 @@ class ShardRunner:
 
     def _watch_run(self, shard: HeldShard, now: Instant) -> None:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
-        if self._takes_run_reports(shard.scheduler) and not is_piped(shard.offer):
+        if self._directory.supports(shard.scheduler, RUN_REPORTS) and not is_piped(shard.offer):
             slots = self.policy.slots
             speed = shard.speed * slots / (slots + self.bidder.replica_slots)
             self._overdue.watch(shard, round(shard.run_ns / speed), now)

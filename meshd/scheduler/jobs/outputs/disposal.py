@@ -12,10 +12,10 @@ from collections.abc import Iterator
 
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FileRemoved, FilesWanted, Note
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.outputs.census import (
@@ -53,15 +53,15 @@ class OutputDisposal:
 
     def __init__(
         self,
-        router: Router,
+        context: NodeContext,
         scheduler: Scheduler,
         files: PublishedFiles,
         census: OutputCensus,
         unsettled: UnsettledPublications,
         courier: Courier[FileMessage],
     ) -> None:
-        self._me = router.directory.me
-        self._router = router
+        self._me = context.me
+        self._router = context.router
         self._scheduler = scheduler
         self._files = files
         self._census = census
@@ -72,7 +72,7 @@ class OutputDisposal:
         """The folder of each job whose shards may have been delivered more than once."""
         self._removed: dict[str, None] = {}
         """The folders of the removed jobs, in which this node accepts no further copies."""
-        self.retries: RetryQueue[JobId, FileMessage] = RetryQueue(courier, DISCARDING)
+        self.retries: RetryQueue[JobId, FileMessage] = context.retry_queues.new(courier, DISCARDING)
 
     # --- removed jobs ---------------------------------------------------------------------------
 

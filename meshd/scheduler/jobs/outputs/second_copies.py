@@ -25,6 +25,7 @@ from meshd.core import (
     OwnerKind,
     ProblemsFound,
 )
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
@@ -85,6 +86,7 @@ class SecondCopies:
 
     def __init__(
         self,
+        context: NodeContext,
         files: PublishedFiles,
         census: OutputCensus,
         unsettled: UnsettledPublications,
@@ -98,7 +100,7 @@ class SecondCopies:
         self._choose = choose
         self._partners: dict[NodeId, _Partner] = {}
         self._reported = 0
-        self.retries: RetryQueue[NodeId, FileMessage] = RetryQueue(courier, REPAIRING)
+        self.retries: RetryQueue[NodeId, FileMessage] = context.retry_queues.new(courier, REPAIRING)
 
     @property
     def partners(self) -> Collection[NodeId]:
@@ -268,12 +270,14 @@ class CopyReceiver:
 
     def __init__(
         self,
+        context: NodeContext,
         files: PublishedFiles,
         copies: SecondCopies,
         courier: Courier[FileMessage],
         refusal: Callable[[NodeId], str],
         is_removed: Callable[[str], bool],
     ) -> None:
+        self._blob_holders = context.blob_holders
         self._files = files
         self._copies = copies
         self._courier = courier
@@ -338,7 +342,7 @@ class CopyReceiver:
                 effects += self._files.put_output(
                     file, SECOND_COPY, now, source, is_foreign=request.is_foreign
                 )
-            router.blob_holders.add(file.cid, router.directory.me)
+            self._blob_holders.add(file.cid, router.directory.me)
             self._copies.on_paired(source, now)
         removed = tuple(file.name for file in request.files if file not in wanted)
         reply = CopiesKept(request.nonce, code or "ok", removed)

@@ -12,6 +12,7 @@ import zlib
 from dataclasses import dataclass
 
 from meshd.core import Effect, Note
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
@@ -49,6 +50,7 @@ class SurplusCopies:
 
     def __init__(
         self,
+        context: NodeContext,
         files: PublishedFiles,
         census: OutputCensus,
         unsettled: UnsettledPublications,
@@ -63,7 +65,7 @@ class SurplusCopies:
         self._courier = courier
         self._comparisons: dict[NodeId, _Comparison] = {}
         self._nonce: Instant = 0
-        self.retries: RetryQueue[NodeId, FileMessage] = RetryQueue(courier, REPAIRING)
+        self.retries: RetryQueue[NodeId, FileMessage] = context.retry_queues.new(courier, REPAIRING)
 
     def _checksum(self, node: NodeId) -> int:
         names = sorted(file.name for file in self._copies.shared_with(node))

@@ -7,11 +7,9 @@ from itertools import takewhile
 
 import msgspec
 
-from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobWanted, Effect, Note, OwnerKind, Persist, ReportJob
-from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.repairs import Repairs
-from meshd.routing.steady_clock import SteadyClock
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.attempts import RETRYABLE, attempt_ids, first_id
 from meshd.scheduler.jobs.identity import (
     IdentityIndex,
@@ -65,25 +63,23 @@ class Sink:
 
     def __init__(
         self,
-        me: NodeId,
+        context: NodeContext,
         take_byte_hops: Callable[[Cid], int],
-        pace: Pace = REAL_TIME,
-        has_ended: Callable[[JobId], bool | None] = lambda job: None,
-        steady: SteadyClock | None = None,
-        repairs: Repairs | None = None,
-        ownership: Ownership | None = None,
+        has_ended: Callable[[JobId], bool | None],
+        repairs: Repairs,
+        ownership: Ownership,
     ) -> None:
-        self._me = me
-        self._ownership = ownership or Ownership(me)
+        me = self._me = context.me
+        self._ownership = ownership
         self.on_change: Callable[[JobId], None] = lambda job: None
-        self._steady = steady or SteadyClock()
+        self._steady = context.steady
         self._repairs = repairs
-        self.holds = repairs.holds if repairs else Holds()
+        self.holds = context.holds
         self._has_ended = has_ended
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
         self._take_byte_hops = take_byte_hops
-        self._messenger = JobMessenger(me, PacketLabel.SINK, pace)
+        self._messenger = JobMessenger(me, PacketLabel.SINK, context.pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
         self._identities = IdentityIndex()
@@ -122,7 +118,7 @@ class Sink:
 
     def is_damaged(self, row: ResultRow) -> bool:
         """Return whether a blob of a result is damaged, and no fetch is replacing it."""
-        return self._repairs is not None and any(map(self._repairs.is_beyond_repair, row.cids))
+        return any(map(self._repairs.is_beyond_repair, row.cids))
 
     def damaged_shards(self, job: JobId) -> list[int]:
         """Return the shards of a job whose results are damaged beyond repair, in order."""
