@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeAlias, TypeVar, get_args
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, Union, get_args
 
 import msgspec
 
+from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.record import Record
-from protocols.types import Duration, Instant, JobId, NodeId, PacketId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
+from sim.engine.requests import Answer, ClientRequest
 from sim.outcomes.samples import NodeSnapshot
 from sim.scenario.actions import Disturb, Publish, Standing, Submit
 
@@ -29,6 +31,12 @@ class SendReply(msgspec.Struct, frozen=True):
 
 class Command(msgspec.Struct, Generic[A], frozen=True, tag=True):
     """The base class of commands to a group of daemons. The type parameter is the reply's type."""
+
+
+class DaemonGroup(Protocol):
+    """A set of daemons, in this process or another, on which commands can be executed."""
+
+    async def execute(self, command: Command[A]) -> A: ...
 
 
 class StartDaemons(Command[tuple[str, ...]], frozen=True):
@@ -89,6 +97,28 @@ class SubmitJob(Command[Instant | None], frozen=True):
     job: JobId
     number: int
     action: Submit
+
+
+class UploadBlob(Command[Cid], frozen=True):
+    """Stores a blob on the daemon `name`. It fails if that is down or has no room."""
+
+    name: str
+    data: bytes
+
+
+class PostRequest(Command[Duration], frozen=True):
+    """Passes a user's request to its daemon. The reply is that of `ClientRequest.patience_at`."""
+
+    number: int
+    request: ClientRequest
+    cids: tuple[Cid, ...]
+    """The blobs that the request needs."""
+
+
+class AwaitAnswer(Command[Answer], frozen=True):
+    """Waits for the answer to the `PostRequest` with the same number."""
+
+    number: int
 
 
 class StoreAndRequest(Command[bool], frozen=True):
@@ -185,6 +215,9 @@ AnyCommand: TypeAlias = (
     | SendPacket
     | SendLetter
     | SubmitJob
+    | UploadBlob
+    | PostRequest
+    | AwaitAnswer
     | StoreAndRequest
     | KillDaemon
     | SetPartitions
@@ -203,4 +236,6 @@ AnyCommand: TypeAlias = (
 
 def reply_type(kind: type[Command[Any]]) -> Any:
     """Return the type of the reply to a command class, for decoding the reply."""
+    if kind is AwaitAnswer:
+        return Union[(RequestRefusal, RequestResult, *RequestResult.__subclasses__())]
     return get_args(kind.__orig_bases__[0])[0]  # type: ignore[attr-defined]

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias, cast
 
 import msgspec
+import trio
 
 from meshd.core import (
     BlobStored,
@@ -19,9 +21,11 @@ from meshd.core import (
     RecordsLoaded,
     StandingLinkRequested,
 )
+from meshd.core.answers import RequestRefusal
 from meshd.daemon.api.schema.outages import OutageRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
+from meshd.daemon.handlers.job_admission import reclaim_blobs
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
 from meshd.host.config import MEMORY_MB_MAX, Config
@@ -30,10 +34,11 @@ from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.errors import MeshError
 from protocols.letter import INBOX
 from protocols.record import Record
-from protocols.types import SECOND, Cid, Instant, PacketId
+from protocols.types import SECOND, Cid, Duration, Instant, PacketId
 from sim.drivers.commands import (
     A,
     AnnounceOutage,
+    AwaitAnswer,
     Command,
     GetCounters,
     GetHeld,
@@ -44,6 +49,7 @@ from sim.drivers.commands import (
     KeepLink,
     KillDaemon,
     LoadRecords,
+    PostRequest,
     SendLetter,
     SendPacket,
     SendReply,
@@ -55,9 +61,11 @@ from sim.drivers.commands import (
     StartDaemons,
     StoreAndRequest,
     SubmitJob,
+    UploadBlob,
 )
 from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
 from sim.engine.repeated_bytes import Content
+from sim.engine.requests import NO_ANSWER, SOURCE_DOWN, Answer
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
@@ -70,6 +78,16 @@ from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_job, stored_request
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
+
+
+@dataclass(slots=True)
+class _PostedRequest:
+    """A request whose answer the controller has not collected yet."""
+
+    node: str
+    answer: Answer = NO_ANSWER
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event = field(default_factory=trio.Event)
 
 
 class LocalDaemonGroup:
@@ -96,6 +114,7 @@ class LocalDaemonGroup:
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
         self._power = PowerLog()
+        self._posted: dict[int, _PostedRequest] = {}
         self._handled = 0
         """The number of events handled by daemons that have since been killed."""
         self._table: dict[type, Callable[[Any], object]] = {
@@ -106,6 +125,7 @@ class LocalDaemonGroup:
             SendLetter: self._send_letter,
             SubmitJob: self._submit_job,
             StoreAndRequest: self._store_and_request,
+            UploadBlob: lambda command: _store(self._running(command.name), command.data),
             KillDaemon: self._kill,
             SetPartitions: environment.set_partitions,
             SetImpairment: environment.set_impairment,
@@ -123,7 +143,7 @@ class LocalDaemonGroup:
         return self._environment.clock.now()
 
     async def execute(self, command: Command[A]) -> A:
-        """Execute a command and return its reply. Only three kinds of command block."""
+        """Execute a command and return its reply. The commands in the table do not block."""
         answer: object = None
         if isinstance(command, StartDaemons):
             answer = tuple([await self._start_daemon(name) for name in command.names])
@@ -131,6 +151,11 @@ class LocalDaemonGroup:
             await self._start_clock(command)
         elif isinstance(command, AnnounceOutage):
             await self._announce_outage(command)
+        elif isinstance(command, PostRequest):
+            answer = await self.fleet.nursery.start(self._request, command)
+        elif isinstance(command, AwaitAnswer):
+            await self._posted[command.number].ended.wait()
+            answer = self._posted.pop(command.number).answer
         else:
             answer = self._table[type(command)](command)
         return cast(A, answer)
@@ -203,6 +228,9 @@ class LocalDaemonGroup:
         self._power.on_node_ended(daemon.node, self.now)
         self._environment.disconnect(command.name)
         self.fleet.kill(command.name)
+        for posted in self._posted.values():
+            if posted.node == command.name:
+                posted.scope.cancel()
         return custody
 
     def _set_paused(self, command: SetPaused) -> None:
@@ -277,6 +305,22 @@ class LocalDaemonGroup:
         )
         return self.now
 
+    async def _request(self, command: PostRequest, task_status: trio.TaskStatus[Duration]) -> None:
+        """Post a request, and keep its answer for `AwaitAnswer`."""
+        request = command.request
+        posted = self._posted[command.number] = _PostedRequest(request.node)
+        daemon = self._daemon(request.node)
+        task_status.started(request.patience_at(daemon.node, len(self._ids)) if daemon else 0)
+        with posted.scope:
+            try:
+                context = self._running(request.node).context
+                facts = context.facts_for(command.cids, 0)
+                reclaim_blobs(context, command.cids)
+                posted.answer = await context.driver.request(request.body, request.caller, facts)
+            except MeshError as error:
+                posted.answer = RequestRefusal.from_error(error)
+        posted.ended.set()
+
     def _store_and_request(self, command: StoreAndRequest) -> bool:
         daemon = self._daemon(command.action.source)
         if daemon is None:
@@ -316,6 +360,13 @@ class LocalDaemonGroup:
 
     def _power_totals(self, command: GetPowerTotals) -> list[PowerTotals]:
         return self._power.totals((each.node for each in self.fleet.daemons.values()), self.now)
+
+    def _running(self, name: str) -> Daemon:
+        """Return the named daemon, or raise "source-down"."""
+        daemon = self._daemon(name)
+        if daemon is None:
+            raise SOURCE_DOWN.as_error()
+        return daemon
 
     def _daemon(self, name: str) -> Daemon | None:
         return self.fleet.daemons.get(name)

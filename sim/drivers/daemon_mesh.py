@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from copy import copy
-from typing import Any, Protocol
+from typing import Any
 
 import trio
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from sim.drivers.commands import (
     A,
     AnnounceOutage,
     Command,
+    DaemonGroup,
     GetCounters,
     GetHeld,
     GetJobs,
@@ -43,6 +44,7 @@ from sim.drivers.commands import (
     StoreAndRequest,
     SubmitJob,
 )
+from sim.drivers.daemon_requests import DaemonRequests
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
@@ -82,12 +84,6 @@ from sim.scenario.topology import Topology
 from sim.scenario.workload import busiest_holder
 
 
-class DaemonGroup(Protocol):
-    """A set of daemons, in this process or another, on which commands can be executed."""
-
-    async def execute(self, command: Command[A]) -> A: ...
-
-
 class DaemonMesh(ABC):
     """A `Mesh` of complete daemons. Subclasses decide where they run and how time advances."""
 
@@ -104,6 +100,7 @@ class DaemonMesh(ABC):
         self._scenario = scenario
         self._setting = setting
         self._nursery = nursery
+        self.requests = DaemonRequests(self, self._group_of, nursery)
         self._id = {name: node_id(seed, name) for name in self.names}
         self._by_id = {node: name for name, node in self._id.items()}
         self._ids = {

@@ -93,6 +93,7 @@ class ScenarioRunner:
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
+        mesh.recorder.on_warning = self.warn
         self.bounds = TimeBounds(scenario.start, scenario.end, setting.plan, self.warn_at_line)
         self._reached: Instant = scenario.start
         """The latest time to which the mesh was advanced. A real clock is ahead of it."""
@@ -311,7 +312,7 @@ class ScenarioRunner:
             claims=self.claims,
             workflows=tuple(self._workflows.values()),
             contacts=contacts_until(self.setting, outcome.finish),
-            warnings=(*outcome.warnings, *self.warnings),
+            warnings=(*outcome.warnings, *self.warnings, *self.mesh.recorder.requests.unsettled()),
         )
 
     async def _holder(self, action: Kill | Restart) -> tuple[str, ...]:

@@ -30,6 +30,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     ReportJob,
+    RequestAnswered,
     ShardFinished,
     SkyVersionsHeld,
     TimerFired,
@@ -47,6 +48,7 @@ from sim.engine.host import Commit, EventBacklog, Host, SkewedClock
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.modelled_listings import record_listing
 from sim.engine.random_streams import random_bits
+from sim.engine.requests import NodeRequests, RequestLog
 from sim.engine.trace import Trace
 
 EffectHandler: TypeAlias = Callable[[Host, Any], None]
@@ -96,6 +98,7 @@ class Observer(Protocol):
 class Recorder(Protocol):
     """A collector of the outcomes of packets, letters and jobs."""
 
+    requests: RequestLog
     falsified: set[JobId]
     """The jobs for which some shard has produced a wrong result."""
     equivalents: dict[Cid, Cid]
@@ -166,6 +169,7 @@ class Simulator(ABC):
         self.trace = self.trace_type(trace_lines_max)
         self.events = 0
         self._commit_ns = commit_ns
+        self.requests = NodeRequests(self, recorder.requests, self._arrive_from_outside, commit_ns)
         self.handlers = self._own_handlers()
 
     def _own_handlers(self) -> dict[type, EffectHandler]:
@@ -173,6 +177,7 @@ class Simulator(ABC):
         return {
             **dict.fromkeys(DISK_EFFECTS, self._access_disk),
             ReportJob: self._record,
+            RequestAnswered: self.requests.on_answered,
             Note: self._record,
             PayloadArrived: self._record,
             PayloadLost: self._record,
@@ -226,6 +231,7 @@ class Simulator(ABC):
         """Discard a host's node and all its volatile state, without telling any other host."""
         self.changed_hosts.add(host.index)
         host.crash()
+        self.requests.on_crash(host)
 
     def replace_rows(
         self, host: Host, rows: dict[str, bytes], *, is_declared: bool = False
@@ -360,7 +366,12 @@ class Simulator(ABC):
             checker.before_event(host, event, now)
         self.trace.add_event(now, host.index, event)
         self.events += 1
+        is_asked = host.index in self.requests.open
+        if is_asked:
+            self.requests.before_event(host)
         effects = node.handle(event, now if host.clock is None else host.clock.read(now))
+        if is_asked:
+            self.requests.after_event(host)
         if checker:
             checker.after_event(host, event, effects)
         if effects:

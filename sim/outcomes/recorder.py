@@ -37,6 +37,7 @@ from protocols.priority import Priority
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.host import Host
+from sim.engine.requests import RequestLog
 from sim.outcomes.outcome import (
     Arrival,
     JobEvent,
@@ -52,6 +53,9 @@ STEPS_MAX = 100_000
 
 ARRIVALS_MAX = 100_000
 """Maximum number of arrivals that wait for a script to take them. The oldest is dropped first."""
+
+WARNINGS_MAX = 100
+"""Maximum number of warnings about requests that a run lists. One more says that others follow."""
 
 PONG = "~"
 """The suffix that turns a ping's packet id into the id of its reply (`forwarding/echo.py`)."""
@@ -109,6 +113,18 @@ class OutcomeRecorder:
         """
         self._queued_since: dict[tuple[str, Key], Instant] = {}
         """The start of each wait in custody that has not ended yet, by node name and packet."""
+        self.warnings: list[str] = []
+        """The refusals of users' requests, and the warnings in the answers."""
+        self.on_warning: Callable[[str], None] = lambda message: None
+        self.requests = RequestLog(self.warn)
+
+    def warn(self, message: str) -> None:
+        """Add a warning about a request, unless it is a repetition or there are too many."""
+        if len(self.warnings) >= WARNINGS_MAX and message not in self.warnings:
+            message = f"only the first {WARNINGS_MAX} warnings about requests are listed"
+        if message not in self.warnings:
+            self.warnings.append(message)
+            self.on_warning(message)
 
     def record(self, effect: Effect | Event, now: Instant) -> None:
         """Update the outcomes from one effect that a node produced at time `now`."""

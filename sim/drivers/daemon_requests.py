@@ -1,0 +1,60 @@
+"""Takes the requests of simulated users to the daemons of the `full` and `real` drivers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import trio
+
+from meshd.core.answers import RequestRefusal
+from protocols.errors import MeshError
+from protocols.types import SECOND, Cid
+from sim.drivers.commands import AwaitAnswer, DaemonGroup, PostRequest, UploadBlob
+from sim.drivers.mesh import Mesh
+from sim.engine.requests import Answer, ClientRequest, PendingRequest, RequestWatcher
+
+
+class DaemonRequests:
+    """Posts requests in order, and awaits their answers in the background."""
+
+    def __init__(
+        self, mesh: Mesh, group_of: Callable[[str], DaemonGroup], nursery: trio.Nursery
+    ) -> None:
+        self._mesh = mesh
+        self._group_of = group_of
+        self._nursery = nursery
+
+    async def ask(
+        self,
+        request: ClientRequest,
+        watcher: RequestWatcher | None = None,
+        blobs: Iterable[bytes] = (),
+        stored: tuple[Cid, ...] = (),
+    ) -> None:
+        """Post a request without waiting for its answer. A refusal becomes a warning of the run.
+
+        Args:
+            blobs: The files to upload first.
+            stored: The other blobs that the request needs, which have been uploaded already.
+        """
+        log = self._mesh.recorder.requests
+        pending = log.open(request, watcher, self._mesh.now)
+        group = self._group_of(request.node)
+        try:
+            uploaded = [await group.execute(UploadBlob(request.node, data)) for data in blobs]
+        except MeshError as error:
+            log.on_answer(pending, RequestRefusal.from_error(error), self._mesh.now)
+            return
+        post = PostRequest(pending.number, request, (*stored, *uploaded))
+        pending.patience_ns = await group.execute(post)
+        self._nursery.start_soon(self._follow, group, pending, post)
+
+    async def _follow(self, group: DaemonGroup, pending: PendingRequest, post: PostRequest) -> None:
+        mesh = self._mesh
+        while True:
+            answer: Answer = await group.execute(AwaitAnswer(pending.number))
+            delay_ns = mesh.recorder.requests.on_answer(pending, answer, mesh.now)
+            if delay_ns is None:
+                return
+            await trio.sleep(delay_ns / SECOND)
+            pending.patience_ns = await group.execute(post)
