@@ -29,8 +29,10 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
     Persist,
+    ReadRows,
     ReportJob,
     RequestAnswered,
+    RowsRead,
     ShardFinished,
     SkyVersionsHeld,
     TimerFired,
@@ -176,6 +178,7 @@ class Simulator(ABC):
         """Return the handlers of the effects that need neither links nor workers."""
         return {
             **dict.fromkeys(DISK_EFFECTS, self._access_disk),
+            ReadRows: self._read_rows,
             ReportJob: self._record,
             RequestAnswered: self.requests.on_answered,
             Note: self._record,
@@ -511,6 +514,11 @@ class Simulator(ABC):
 
     def _read_letter(self, host: Host, arrived: LetterArrived) -> None:
         self.post(host, LetterTaken(arrived.number), self.now + LETTER_READ_DELAY_NS)
+
+    def _read_rows(self, host: Host, request: ReadRows) -> None:
+        written = dict(row for commit in host.disk.unsynced for row in commit)
+        rows = ((key, written.get(key, host.disk.rows.get(key))) for key in request.keys)
+        self.post(host, RowsRead(tuple(rows)))
 
     def _access_disk(self, host: Host, effect: DiskEffect) -> None:
         if host.node is not None and host.node.blobs.is_outdated(effect):
