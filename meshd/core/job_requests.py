@@ -7,7 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from meshd.core.answers import RequestRefusal, RequestResult
-from protocols.types import Cid, JobId, NodeId
+from protocols.types import JobId, NodeId
 
 
 class StartPrediction(msgspec.Struct, frozen=True):
@@ -32,6 +32,8 @@ class JobSubmission(msgspec.Struct, frozen=True, tag="JobSubmission"):
     warnings: tuple[str, ...] = ()
     """The client's warnings about the job's inputs, which are stored with the job."""
     prediction: StartPrediction = StartPrediction()
+    identity: JobId | None = None
+    """The identity for a new named job, if the client must know it before the answer."""
 
 
 class JobRetry(msgspec.Struct, frozen=True, tag="JobRetry"):
@@ -60,7 +62,14 @@ class JobDeletion(msgspec.Struct, frozen=True, tag="JobDeletion"):
     """Whether to remove the one job although this node cannot tell that it has ended."""
 
 
-JobRequest: TypeAlias = JobSubmission | JobRetry | JobCancellation | JobDeletion
+class JobInspection(msgspec.Struct, frozen=True, tag="JobInspection"):
+    """A request to find out what an ended job's sink and holders still keep of it."""
+
+    job: JobId
+    """The identity of the job's latest attempt."""
+
+
+JobRequest: TypeAlias = JobInspection | JobSubmission | JobRetry | JobCancellation | JobDeletion
 """Any request about a job."""
 
 
@@ -74,10 +83,10 @@ class JobAdmitted(RequestResult, frozen=True, tag="JobAdmitted"):
 
 
 class JobStopped(RequestResult, frozen=True, tag="JobStopped"):
-    """The result of a cancellation: the job has ended, though it may have completed first."""
+    """The result of a cancellation. Unless it warns, the job has ended, perhaps by completing."""
 
     job: JobId
-    """The identity of the attempt that has ended."""
+    """The identity of the attempt that was running."""
 
 
 class DeletedJob(msgspec.Struct, frozen=True):
@@ -89,8 +98,8 @@ class DeletedJob(msgspec.Struct, frozen=True):
     """The job's id as its user knows it."""
     results: int
     """Number of results that were deleted on this node."""
-    blobs: tuple[Cid, ...]
-    """The blobs of those results."""
+    size_bytes: int
+    """Total size of those results."""
     pending: tuple[NodeId, ...] = ()
     output_holders: tuple[NodeId, ...] = ()
     """The nodes that were told to remove the job's published outputs."""

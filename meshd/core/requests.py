@@ -26,6 +26,8 @@ class RequestCaller(msgspec.Struct, frozen=True):
     """Whether the request has come from a libp2p client."""
     sees_all: bool = True
     """Whether the request covers the objects of every user, and not only the caller's own."""
+    abbreviates: bool = True
+    """Whether the caller may mean a job by a prefix of its id."""
 
     def sees(self, user: str | None) -> bool:
         """Return whether the request covers the objects of a user."""

@@ -29,8 +29,6 @@ from meshd.core import (
     Event,
     FindPath,
     FrameReceived,
-    JobRetried,
-    JobSubmitted,
     LetterArrived,
     LetterKept,
     LetterSettled,
@@ -314,15 +312,6 @@ class Driver:
         if isinstance(outcome, RequestResult) or outcome.code in _UNDECIDED:
             await self.wait_for_commits()
         return outcome
-
-    async def wait_for_submissions(self) -> None:
-        """Wait until no submission or retry is queued, so that the node shows all of its jobs.
-
-        If none is queued, this returns without letting another task run.
-        """
-        await self.wait_until(
-            lambda: not any(isinstance(each, JobSubmitted | JobRetried) for each in self._inbox)
-        )
 
     async def wait_for_commits(self) -> None:
         """Wait until the node's present state is on disk. This can fail as `submit` does."""

@@ -36,6 +36,7 @@ from meshd.orbits.sky.ephemeris_identity import id_in
 from meshd.orbits.sky.places import site_in
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.answer import link_json, predict_links, route_answer
+from meshd.queries.job_start import site_in_sky
 from meshd.queries.lattice_predictor import LOOKAHEAD_NS, LatticePredictor
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.predictor import Pair, Predictor
@@ -143,7 +144,7 @@ class Predictions(ABC):
         fleet = Fleet.idle(sky, 0, "gossip")
         delays = router.peek_delays_from(context.me, now)
         for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
-            site = self.site_in_sky(sky, node)
+            site = site_in_sky(self._router, sky, node)
             if site is None or site >= sky.n_satellites or node in router.directory.suspects:
                 continue
             if blocked := router.outages.blocked_starts(node, 0):
@@ -156,15 +157,6 @@ class Predictions(ABC):
             if node in delays:
                 fleet.round_trip_ms[site] = 2 * delays[node] / MILLISECOND
         return fleet
-
-    def site_in_sky(self, sky: Sky, node: NodeId) -> int | None:
-        """Return a node's site in a sky, which may be a version ahead of the node's plan."""
-        site = self._router.directory.site(node)
-        if site is None or sky.digest == self._router.plan_ids[0]:
-            return site
-        with suppress(NotFound):
-            return sky.index_of(self._router.geometry.names[site])
-        return None
 
     def _route_of_nodes(self, source: NodeId, target: NodeId, at: Instant) -> JsonObject:
         router = self._router

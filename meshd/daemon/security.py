@@ -17,6 +17,7 @@ from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.threads import run_in_thread
 from meshd.host.adapters.trust_files import CERTIFICATE, read_trust, renew_certificate_file
 from meshd.host.config import Config
+from meshd.node.requests.job_admission import trusted_operator
 from meshd.orbits.sky.timescale import format_time
 from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
@@ -125,17 +126,8 @@ def bootstrap_of(config: Config) -> tuple[tuple[NodeId, str], ...]:
 
 
 def find_operator(name: str, policy: TrustPolicy) -> NodeId:
-    """Return the id of the trusted operator with this name or id.
-
-    Raises:
-        NotFound: "unknown-operator" unless exactly one trusted operator matches.
-    """
-    ids = {each.id for each in policy.operators if name == each.name or in_base58(name) == each.id}
-    if len(ids) != 1:
-        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
-        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
-        raise NotFound("unknown-operator", message)
-    return ids.pop()
+    """Do what `trusted_operator` does, for an id in any encoding."""
+    return trusted_operator(in_base58(name), policy)
 
 
 def token_issuers(config: Config, policy: TrustPolicy) -> frozenset[NodeId]:

@@ -11,6 +11,7 @@ from meshd.orbits.contacts.coverage import CoverageInterval, intervals_above_zer
 from meshd.orbits.contacts.trajectory import STEP_NS, make_trajectory, trajectory_of
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import FloatArray, IntArray
+from meshd.routing.outages import first_unblocked
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MINUTE, Duration, Instant
 
@@ -39,11 +40,7 @@ class Need(NamedTuple):
 
     def first_start(self, at: Instant) -> Instant:
         """Return the first time from `at` on at which the site can start the work."""
-        at = max(at, self.ready_at)
-        for begin, finish in self.blocked:
-            if begin <= at < finish:
-                at = finish
-        return at
+        return first_unblocked(self.blocked, max(at, self.ready_at))
 
 
 class Window(NamedTuple):

@@ -369,3 +369,11 @@ def _check(outage: PlannedOutage, now: Instant) -> None:
         fault = f"the reason for an outage may have at most {REASON_BYTES_MAX} bytes"
     if fault:
         raise InputError("bad-outage", fault)
+
+
+def first_unblocked(blocked: Iterable[tuple[Instant, Instant]], at: Instant) -> Instant:
+    """Return the first time from `at` on that lies in none of some ordered intervals."""
+    for begin, finish in blocked:
+        if begin <= at < finish:
+            at = finish
+    return at

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from meshd.daemon.api.schema import ElementsRequest
 from meshd.daemon.daemon import DaemonEnvironment
-from meshd.daemon.handlers.job_admission import retirement_warnings
 from meshd.daemon.planner import ContactPlanner
 from meshd.demo.fleet import HeldClock, open_working_fleet
 from meshd.host.config import Config
 from meshd.host.workers.pool import WorkerPool
+from meshd.node.requests.job_admission import retirement_warnings
 from meshd.orbits.sky import format_time, parse_time
 from protocols.types import HOUR
 from tests.daemon.conftest import until

@@ -16,8 +16,8 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from meshd.daemon.api.schema import DrainAnswer
 from meshd.daemon.daemon import Daemon
-from meshd.daemon.handlers.job_admission import check_candidates
 from meshd.examples import DIGITS
+from meshd.node.requests.job_admission import check_candidates
 from meshd.queries.scene.schema import SceneRequest
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec

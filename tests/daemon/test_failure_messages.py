@@ -8,9 +8,9 @@ from trio.to_thread import run_sync
 from meshd.client.connection import Client
 from meshd.core import VerdictChanged
 from meshd.daemon.handlers import disk
-from meshd.daemon.handlers.job_diagnosis import describe_room
 from meshd.daemon.health import ADVICE
 from meshd.network.files.pattern_check import MatchedFile, check_pattern
+from meshd.node.requests.job_waits import describe_room
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.errors import MeshError

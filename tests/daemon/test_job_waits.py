@@ -10,10 +10,10 @@ import pytest
 from meshd.cli.job import _activity
 from meshd.cli.job_words import shard_name
 from meshd.core import JobCancelled
-from meshd.daemon.api.schema.jobs import WaitStatus
+from meshd.core.wait_status import WaitStatus
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_placement import assess_nodes
-from meshd.daemon.handlers.job_waits import JobWaits, describe_start
+from meshd.node.requests.job_waits import JobWaits, describe_start
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from meshd.core import LetterPosted
 from meshd.daemon import planner as planning
 from meshd.daemon.daemon import Daemon
-from meshd.daemon.handlers.job_start import check_start
+from meshd.daemon.handlers.job_start import plan_start
 from meshd.daemon.plan_horizon import prepare_regions
 from meshd.daemon.planner import ContactPlanner, PlanSource, plan_source_of
 from meshd.host.config import Config
 from meshd.orbits.contacts import ContactPlan, plan_builder, policy_for
 from meshd.orbits.sky.timescale import DAY
-from protocols.jobspec import RegionSpec
+from protocols.jobspec import JobSpec, RegionSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, Instant, PacketId
 from sim.drivers.clocks import SimClock, SimMissionClock
 from tests.daemon.conftest import open_daemons, until
@@ -123,9 +123,9 @@ async def test_a_letter_gets_a_plan_that_shows_its_pass(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_a_job_is_planned_to_its_deadline_only_in_a_mesh_with_gaps(tmp_path: Path) -> None:
-    job = {"deadline_s": 2 * 86_400}
+    job = JobSpec(kind="command", shards=(ShardSpec(command=("true",)),), deadline_s=2 * 86_400)
     async with in_a_long_gap(tmp_path / "gap") as (ground, _):
-        await check_start(ground.context, job)
+        await plan_start(ground.context, job)
         assert (ground.node.router.plan_end or 0) > NOON + 2 * DAY
         await prepare_regions(ground.context, [region := RegionSpec(50, 10, 1_000)])
         assert (
@@ -133,5 +133,5 @@ async def test_a_job_is_planned_to_its_deadline_only_in_a_mesh_with_gaps(tmp_pat
         )
     async with open_daemons(SPARSE, tmp_path / "alone") as fleet:
         alone = await fleet.start("ground", replace(SPARSE, city="Singapore"), sparse_source())
-        await check_start(alone.context, job)
+        await plan_start(alone.context, job)
         assert alone.node.router.plan_end == NOON + 4 * HOUR

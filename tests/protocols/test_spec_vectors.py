@@ -332,7 +332,9 @@ def codes_in_use() -> set[str]:
         "daemon/api/auth.py",
         "daemon/handlers/clients.py",
         "daemon/handlers/job_results.py",
-        "daemon/handlers/job_retry.py",
+        "node/requests/job_cancellation.py",
+        "node/requests/job_retry.py",
+        "node/requests/job_submission.py",
         "daemon/handlers/jobs.py",
         "daemon/node_names.py",
     )

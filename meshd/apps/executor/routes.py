@@ -26,7 +26,8 @@ from meshd.daemon.api.schema import JsonObject, StoredBlob
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
-from meshd.daemon.handlers.job_admission import admit, check_candidates, read_spec, release_warnings
+from meshd.daemon.handlers.job_admission import admit, read_spec
+from meshd.node.requests.job_admission import check_candidates, release_warnings
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.stream import Target

@@ -26,11 +26,12 @@ from meshd.core import FileRemoved, FilesWanted
 from meshd.core.health import ProblemOccurred
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.applications.loader import Application
-from meshd.daemon.handlers.job_lookup import find_results
-from meshd.daemon.handlers.job_outputs import REFRESH_S, job_outputs, refresh_lists, survey_jobs
+from meshd.daemon.handlers.job_outputs import job_outputs, refresh_lists, survey_jobs
 from meshd.network.files.names import matches
 from meshd.network.files.pattern_check import jobs_of
 from meshd.node.output_survey import NodeFiles, known_files
+from meshd.node.requests.job_inspection import REFRESH_S
+from meshd.node.requests.job_lookup import find_results
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError, NotFound
 from protocols.files import PublishedFile

@@ -10,7 +10,7 @@ from meshd.daemon.access.decision import OwnedObject, current_principal
 from meshd.daemon.access.rules import Subject
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_lookup import find_job, find_results, user_of_job
+from meshd.node.requests.job_lookup import find_job, find_results, user_of_job
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.states import JobStatus

@@ -26,8 +26,8 @@ from meshd.core import (
 from meshd.daemon.api.schema import FollowRequest, JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_lookup import visible_id
 from meshd.network.forwarding.handshake import DUPLICATE
+from meshd.node.requests.job_lookup import visible_id
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.scene.schema import SceneEvent
 from protocols.forward import CONGESTED

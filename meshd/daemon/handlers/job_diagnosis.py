@@ -8,7 +8,6 @@ from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistor
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
-from meshd.scheduler.jobs.outputs.refusals import NO_SECOND_HOLDER
 from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.job import DISPLACED, PREEMPTED
@@ -90,17 +89,6 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
         if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
             return f"{file} could not be fetched from {node}"
     return ""
-
-
-def describe_room(node: str, code: str) -> str:
-    """Name the room that a job lacks on a node, as a phrase that follows "waits for"."""
-    if code == "store-failed":
-        return f"the store of {node} to work again [{code}]; check that node's disk"
-    if code == NO_SECOND_HOLDER:
-        advice = "free some on another node of its operator, as with `meshd file rm`"
-        return f"room for a second copy of the outputs of {node} [{code}]; {advice}"
-    advice = "free some there, as with `meshd job rm` or `meshd file rm`"
-    return f"room in the store of {node} [{code}]; {advice}"
 
 
 def describe_hand_back(history: SetbackHistory, directory: Directory) -> str:

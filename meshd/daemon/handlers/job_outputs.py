@@ -11,7 +11,6 @@ from meshd.core import BlobWanted, FilesWanted, OwnerKind
 from meshd.core.ports import BlobUnreadable
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_lookup import user_of_job
 from meshd.daemon.holding import holding
 from meshd.network.files.outputs import OutputSet
 from meshd.node.output_survey import (
@@ -21,11 +20,10 @@ from meshd.node.output_survey import (
     job_evidence,
     known_files,
 )
+from meshd.node.requests.job_inspection import REFRESH_S, lists_have_arrived
+from meshd.node.requests.job_lookup import user_of_job
 from meshd.routing.tolerances import PLACEMENT
 from protocols.types import SECOND, Cid, JobId, NodeId
-
-REFRESH_S = 5.0
-"""Time for which a query waits for the lists of the nodes that are in contact."""
 
 FETCH_S = 3.0
 """Time for which a query waits for listings that it fetches from the sinks of their jobs."""
@@ -50,10 +48,8 @@ async def job_outputs(context: DaemonContext, job: JobId) -> OutputSet:
 
 async def refresh_lists(context: DaemonContext, nodes: Sequence[NodeId] = ()) -> None:
     """Ask these nodes, or all that have files, for their lists, and wait for those in contact."""
-    listings = context.node.listings.view()
     await context.driver.submit(FilesWanted(tuple(nodes), follow=False))
-    asked = [listings[node] for node in nodes or listings if node in listings]
-    await context.driver.wait_until(lambda: not any(each.is_awaited for each in asked), REFRESH_S)
+    await context.driver.wait_until(lists_have_arrived(context, nodes), REFRESH_S)
 
 
 async def survey_jobs(

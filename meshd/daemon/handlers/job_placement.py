@@ -18,15 +18,14 @@ from meshd.daemon.api.schema.jobs import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
-from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_passes import describe_pass
 from meshd.daemon.handlers.job_reuse import (
     forecast_reuse,
-    resolve_reuse,
-    reuse_warnings,
     with_followed_inputs,
 )
-from meshd.daemon.handlers.job_waits import counted
+from meshd.node.requests.job_lookup import find_job, visible_id
+from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
+from meshd.node.requests.job_waits import counted
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.dry_run import DryRun, PlannedRun
 from meshd.scheduler.jobs.coordinator.reuse_forecast import remainder

@@ -8,6 +8,10 @@ from contextlib import suppress
 
 import trio
 
+from meshd.core.answers import RequestResult
+from meshd.core.job_requests import (
+    JobInspection,
+)
 from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
 from meshd.daemon.api.schema.jobs import (
@@ -15,9 +19,10 @@ from meshd.daemon.api.schema.jobs import (
     ResultRequest,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_following import diagnose_following
-from meshd.daemon.handlers.job_inspection import RESUBMIT, inspect_job
-from meshd.daemon.handlers.job_lookup import check_not_expired, find_results
+from meshd.node.requests.job_cancellation import describe_end
+from meshd.node.requests.job_following import diagnose_following
+from meshd.node.requests.job_inspection import RESUBMIT
+from meshd.node.requests.job_lookup import check_not_expired, find_results
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import (
     JobStatus,
@@ -77,7 +82,7 @@ class JobResults:
         detector = self._context.node.publications.losses
         if view.row.status is JobStatus.RUNNING or view.sink not in detector.in_charge(view):
             return
-        await inspect_job(self._context, view)
+        await self._context.ask(JobInspection(view.job), RequestResult)
         if detector.has_lost_job(view.sink, view):
             sink = self._names.name_of(view.sink)
             message = f"{sink} no longer has {given_id(view)} or its results"
@@ -193,14 +198,3 @@ def _result_phrase(shards: list[int], job: str) -> str:
     """Name the result of the first of some shards, and count the others."""
     more = f" (and {len(shards) - 1} more)" * (len(shards) > 1)
     return f"the result of shard {shards[0]}{more} of {job}"
-
-
-def describe_end(view: JobView) -> str:
-    """Describe how a job ended, as a phrase such as "was cancelled" that follows its id."""
-    match view.row.status:
-        case JobStatus.CANCELLED:
-            return "was cancelled"
-        case JobStatus.FAILED:
-            return f"failed ({view.row.code})" if view.row.code else "failed"
-        case status:
-            return status.value

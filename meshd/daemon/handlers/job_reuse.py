@@ -1,4 +1,4 @@
-"""Finds the earlier job that a submission names in `reuse`, and predicts what it saves."""
+"""Predicts what the earlier job that a submission names in `reuse` saves."""
 
 from __future__ import annotations
 
@@ -9,69 +9,20 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core.following import FollowedOutput
-from meshd.daemon.access.decision import current_principal, is_visible
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_following import with_predecessor
-from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_outputs import job_outputs
-from meshd.daemon.handlers.job_references import removed_reference
-from meshd.scheduler.jobs.attempts import first_id
+from meshd.node.requests.job_following import with_predecessor
+from meshd.node.requests.job_lookup import visible_id
 from meshd.scheduler.jobs.coordinator.reuse import can_recall
 from meshd.scheduler.jobs.coordinator.reuse_forecast import reasons_to_run
 from meshd.scheduler.jobs.following import expand
-from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.predecessors import is_taken
 from meshd.scheduler.jobs.source_names import held_label
 from meshd.scheduler.jobs.states import CachedRun, Following, JobRow, JobStatus
-from protocols.errors import InputError, NotFound
 from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Instant, NodeId
-
-
-def resolve_reuse(context: DaemonContext, spec: JobSpec, job: str | None = None) -> JobSpec:
-    """Return a job whose `reuse`, if it has one, is the identity of the earlier job.
-
-    Args:
-        job: The id that the submission gives to the new job, if any.
-
-    Raises:
-        NotFound: "unknown-job" if the caller can see no such job.
-        InputError: "not-reusable" if it is another user's or another node's, or "ambiguous-job".
-    """
-    if not spec.reuse:
-        return spec
-    if current_principal.get().client:
-        raise InputError("not-reusable", "a libp2p client cannot use 'reuse'; use the control API")
-    if removed := removed_reference(context, job, spec.reuse):
-        return replace(spec, reuse=removed)
-    advice = "`meshd job ls` lists the jobs, and without 'reuse' every shard runs"
-    unknown = NotFound("unknown-job", f"there is no job {spec.reuse!r} here to reuse; {advice}")
-    try:
-        view = find_job(context, spec.reuse)
-    except NotFound:
-        raise unknown from None
-    if not is_visible(view.row.user):
-        raise unknown
-    if view.row.home != context.me:
-        home = context.names.name_of(view.row.home) if view.row.home else "another node"
-        message = f"{given_id(view)} was submitted at {home}; submit the job that reuses it there"
-        raise InputError("not-reusable", message)
-    if view.row.user != (current_submitter.get().user or None):
-        message = f"{given_id(view)} is another user's job; name one of your own in 'reuse'"
-        raise InputError("not-reusable", message)
-    return replace(spec, reuse=first_id(view))
-
-
-def reuse_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
-    """Return a warning if the job in `reuse` has not ended."""
-    view = context.node.scheduler.latest_attempt(spec.reuse) if spec.reuse else None
-    if view is None or view.row.status is not JobStatus.RUNNING:
-        return []
-    return [
-        f"{given_id(view)} is still running, so only the shards that it has finished are reused"
-    ]
 
 
 async def with_followed_inputs(

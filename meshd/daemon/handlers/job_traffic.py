@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from meshd.daemon.api.schema.jobs import JobTraffic
-from meshd.daemon.handlers.job_waits import counted
+from meshd.node.requests.job_waits import counted
 from meshd.routing.blob_traffic import is_in_orbit, total_traffic
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job_ids import is_child

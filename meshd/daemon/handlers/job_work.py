@@ -6,7 +6,7 @@ from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
-from meshd.daemon.handlers.job_lookup import find_job
+from meshd.node.requests.job_lookup import find_job
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.states import JobStatus
 

@@ -3,26 +3,34 @@
 from __future__ import annotations
 
 import math
-import re
 import secrets
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 import msgspec
 import trio
-from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
-from meshd.core import BlobStored, JobCancelled, JobSubmitted, ReportJob
+from meshd.core import BlobStored, ReportJob
+from meshd.core.answers import RequestResult
+from meshd.core.job_requests import (
+    JobAdmitted,
+    JobCancellation,
+    JobRetry,
+    JobStopped,
+    JobSubmission,
+    StartPrediction,
+)
+from meshd.core.wait_status import WaitStatus
 from meshd.daemon.access.decision import is_visible
-from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.jobs import (
     JobCheck,
     JobDetail,
     JobLogLine,
     JobReceipt,
+    JobRequester,
     JobSummary,
     ListJobsRequest,
     LogsRequest,
@@ -31,44 +39,31 @@ from meshd.daemon.api.schema.jobs import (
     ShardStatus,
     SubmitJobRequest,
     SubmittedJob,
-    WaitStatus,
     WatchRequest,
 )
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_acceptance import (
-    ANSWER_S,
-    accept,
-    await_durable,
-    durability_warnings,
-    earlier_submission,
-)
-from meshd.daemon.handlers.job_admission import (
-    admit,
-    check_candidates,
-    common_accelerator,
-    needs_one_accelerator,
-    read_spec,
-    reclaim_blobs,
-    release_warnings,
-    retirement_warnings,
-)
+from meshd.daemon.handlers.job_admission import parse_spec, read_spec, reclaim_blobs
 from meshd.daemon.handlers.job_diagnosis import (
     describe_hand_back,
-    describe_room,
     diagnose_inputs,
     diagnose_job,
 )
 from meshd.daemon.handlers.job_filter import JobFilter
-from meshd.daemon.handlers.job_following import diagnose_following, with_predecessor
-from meshd.daemon.handlers.job_lookup import find_job
-from meshd.daemon.handlers.job_ownership import describe_requester, operator_refusal
 from meshd.daemon.handlers.job_passes import PassOutlook
-from meshd.daemon.handlers.job_results import JobResults, describe_end
-from meshd.daemon.handlers.job_retry import retry_job
-from meshd.daemon.handlers.job_start import check_start
+from meshd.daemon.handlers.job_results import JobResults
+from meshd.daemon.handlers.job_start import plan_start
 from meshd.daemon.handlers.job_traffic import measured_traffic
-from meshd.daemon.handlers.job_waits import JobWaits
 from meshd.daemon.handlers.power import receipt_of
+from meshd.node.requests.job_admission import (
+    check_candidates,
+    release_warnings,
+)
+from meshd.node.requests.job_cancellation import guardians_of, other_leader
+from meshd.node.requests.job_following import diagnose_following, with_predecessor
+from meshd.node.requests.job_lookup import find_job
+from meshd.node.requests.job_ownership import describe_requester
+from meshd.node.requests.job_start import start_warnings
+from meshd.node.requests.job_waits import JobWaits, describe_room
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.attempts import (
     attempt_number,
@@ -88,8 +83,9 @@ from meshd.scheduler.jobs.states import (
 )
 from meshd.scheduler.placement.wait import Awaited
 from protocols.errors import InputError, MeshError
+from protocols.job import Requester
 from protocols.jobspec import JobSpec
-from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
+from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
 LISTED_AT_ONCE = 100
 """Number of jobs that a listing summarizes before it yields to the daemon's other tasks."""
@@ -106,14 +102,9 @@ GATHER_S_PER_SHARD = 1e-5
 Each batch needs one pass over the job's shards, which takes about a tenth of this time.
 """
 
-_JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
-"""Pattern of a valid job id: 1 to 40 letters, digits, ".", "_" or "-", starting alphanumeric."""
-
 
 class JobsApi(JobResults):
-    """The handlers for `/v1/jobs`, which read the scheduler's state and post commands to
-    the node.
-    """
+    """The handlers for `/v1/jobs`, which read the node's state and make requests of it."""
 
     async def all(self, request: ListJobsRequest) -> list[JobSummary]:
         """List the jobs that this daemon has accepted and that pass the filters, newest first."""
@@ -153,7 +144,7 @@ class JobsApi(JobResults):
         traffic = measured_traffic(
             self._context.node.router,
             view,
-            self._guardians(view),
+            guardians_of(self._context, view),
             replica.traffic if replica else {},
             self._context.blobs.size,
         )
@@ -190,7 +181,7 @@ class JobsApi(JobResults):
         if self._is_free(request.id):
             with_predecessor(self._context, spec)
             check_candidates(self._context, spec)
-            waits = await check_start(self._context, request.spec)
+            waits = start_warnings(self._context, spec, await plan_start(self._context, spec))
             return JobCheck(release_warnings(self._context, spec) + waits)
         return JobCheck(release_warnings(self._context, spec))
 
@@ -200,69 +191,66 @@ class JobsApi(JobResults):
         Raises:
             InputError: "bad-job", "bad-job-id" or "blob-missing".
             MeshError: "no-candidates" if no node can run the job, "job-exists" if a different job
-                has this id, "book-full" if the daemon holds too many jobs, or as `check_start`. A
-                strict submission may also fail as "withdrawn", "outcome-unknown" or "not-durable".
+                has this id, "book-full" if the daemon holds too many jobs, "starts-too-late" or
+                "pass-too-short". A strict submission may also fail as "withdrawn",
+                "outcome-unknown" or "not-durable".
         """
-        if request.id is not None and not _JOB_ID.fullmatch(request.id):
-            message = f"{request.id!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
-            raise InputError("bad-job-id", message)
-        waits = await check_start(self._context, request.spec) if self._is_free(request.id) else []
-        for data in request.blobs:  # these are flushed before the job's row is committed
-            self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
-        spec = admit(self._context, request.spec, request.id, may_follow=True)
-        if len(request.input_names) not in (0, len(spec.shards)):
-            raise InputError("bad-job", "input_names must have one name for each shard, or none")
-        known = request.id and await earlier_submission(
-            self._context, JobId(request.id), spec, request.strict_s
+        spec = parse_spec(self._context, request.spec)
+        is_new = self._is_free(request.id)
+        submission = JobSubmission(
+            job=secrets.token_hex(8) if request.id is None else request.id,
+            spec=msgspec.msgpack.encode(spec),
+            is_named=request.id is not None,
+            input_names=tuple(request.input_names),
+            strict_s=request.strict_s,
+            warnings=request.warnings,
+            prediction=await plan_start(self._context, spec) if is_new else StartPrediction(),
         )
-        if known:
-            if request.strict_s is not None:
-                await await_durable(self._context, known, request.strict_s)
-            return self._submitted(self._find(known.job), [], existing=True)
-        nodes = check_candidates(self._context, spec)
-        if needs_one_accelerator(spec):
-            spec = replace(spec, accelerator=common_accelerator(self._context, spec, nodes))
-        event = self._submission(request, spec)
-        self._context.check_store(len(event.spec))
-        reclaim_blobs(self._context, spec.cids)
-        await accept(self._context, event.job, request.id or event.job, event, request.strict_s)
-        warnings = release_warnings(self._context, spec) + waits
-        deadline = self._context.clock.now() + round(spec.deadline_s * SECOND)
-        risk = "the job's results stay here, and without other guardians the job ends with it"
-        warnings += retirement_warnings(self._context, risk, deadline)
-        return self._submitted(self._latest(event.job), warnings, existing=False)
+        result = await self._start(submission, spec, request.blobs)
+        view = self._latest(result.job)
+        durability = self._scheduler.replicator.durability(view.job, view.row.spec)
+        return SubmittedJob(
+            **asdict(self._answered(view, result)),
+            existing=result.existing,
+            disks=durability.disks,
+            guardians_wanted=durability.wanted,
+            durable=durability.is_safe,
+        )
 
     def _is_free(self, job: str | None) -> bool:
         """Return whether submitting a job with this id would start a new one."""
         return job is None or all(map(is_void, self._scheduler.named(JobId(job))))
 
-    def _submission(self, request: SubmitJobRequest, spec: JobSpec) -> JobSubmitted:
-        """Return the event that starts a new job, with the job's identity."""
-        job = JobId(request.id or secrets.token_hex(8))
-        pace = self._context.node.router.pace
-        strict_ns = pace.stretch(math.ceil((request.strict_s or 0) * SECOND))
-        return JobSubmitted(
-            job=self._scheduler.identity_for(job, self._context.clock.now()) if request.id else job,
-            spec=msgspec.msgpack.encode(spec),
-            input_names=tuple(request.input_names) or UNSET,
-            given_id=job if request.id else UNSET,
-            strict_ns=strict_ns or UNSET,
-            warnings=request.warnings or UNSET,
-        )
+    async def _start(
+        self, request: JobSubmission | JobRetry, spec: JobSpec, uploads: Sequence[bytes] = ()
+    ) -> JobAdmitted:
+        """Give the node a job's blobs, and ask it to start the job.
 
-    def _submitted(self, view: JobView, warnings: list[str], *, existing: bool) -> SubmittedJob:
-        durability = self._scheduler.replicator.durability(view.job, view.row.spec)
+        The node may release a blob while the request waits, because other work ends that held it.
+        The request is then made once more, since the store usually still has the blob.
+        """
+        context = self._context
+        size = len(msgspec.msgpack.encode(spec))
+        followed = spec.outputs_of.job if spec.outputs_of else None
+
+        async def ask() -> JobAdmitted:
+            for data in uploads:  # These are flushed before the job's row is committed.
+                self._driver.post(BlobStored(context.blobs.hold(data), len(data)))
+            reclaim_blobs(context, spec.cids)
+            facts = context.facts_for(spec.cids, size)
+            return await context.ask(request, JobAdmitted, facts, about=followed)
+
+        try:
+            return await ask()
+        except InputError as error:
+            if error.code != "blob-missing":
+                raise
+        return await ask()
+
+    def _answered(self, view: JobView, result: RequestResult) -> JobSummary:
         summary = self._summary(view)
-        if summary.wait and summary.wait.after_deadline:
-            warnings = [*warnings, f"the job {summary.wait.message}"]
-        summary.warnings += warnings + durability_warnings(view, durability)
-        return SubmittedJob(
-            **asdict(summary),
-            existing=existing,
-            disks=durability.disks,
-            guardians_wanted=durability.wanted,
-            durable=durability.is_safe,
-        )
+        summary.warnings += result.warnings
+        return summary
 
     async def retry(self, job: str) -> RetriedJob:
         """Run the shards of a failed or cancelled job that have no result, and return its summary.
@@ -273,10 +261,10 @@ class JobsApi(JobResults):
                 "not-leading" if another node must retry it, "other-operator" if the job is not
                 this operator's, or an error of `submit`.
         """
-        view, waits = await retry_job(self._context, job)
-        summary = self._summary(view)
-        summary.warnings += waits
-        return RetriedJob(**asdict(summary))
+        view = self._find(job)
+        prediction = await plan_start(self._context, view.row.spec, view)
+        result = await self._start(JobRetry(first_id(view), prediction), view.row.spec)
+        return RetriedJob(**asdict(self._answered(self._latest(result.job), result)))
 
     async def cancel(self, job: str) -> JobSummary:
         """Cancel a running job and return its summary.
@@ -286,42 +274,8 @@ class JobsApi(JobResults):
                 coordinator and has not confirmed the cancellation. The code is "other-operator" if
                 the job is not this operator's.
         """
-        view = self._find(job)
-        name = given_id(view)
-        if error := operator_refusal(self._context, view, "cancel"):
-            raise error
-        if view.row.status is not JobStatus.RUNNING:
-            raise MeshError("not-running", f"{name} has already ended: it {describe_end(view)}")
-        if view.job in self._scheduler.recovery.led_elsewhere:
-            message = f"{name} is led by {self._other_leader(view)}, and this restored node"
-            raise MeshError("not-leading", f"{message} does not guard it; cancel it there")
-        with trio.move_on_after(ANSWER_S):
-            while not self._is_over(view.job):  # The request is repeated for a new leader.
-                await self._driver.submit(JobCancelled(view.job, current_submitter.get().user))
-                await self._driver.wait_until(lambda: self._is_over(view.job), POLL_S)
-        if not self._is_over(view.job) and (leader := self._other_leader(view)):
-            is_own = self._scheduler.has_say(self._guardians(view)[0], view.job)
-            there = ", or cancel it there" if is_own else ""
-            message = f"{name} is led by {leader}, which has not confirmed the cancellation"
-            raise MeshError("not-leading", f"{message}; try again{there}")
-        return self._summary(self._find(view.job))
-
-    def _is_over(self, attempt: JobId) -> bool:
-        """Return whether an attempt has ended for good. A follower's rows may be uncommitted."""
-        job = self._scheduler.coordinator.store.jobs.get(attempt)
-        if job is not None:
-            return job.row.status is not JobStatus.RUNNING
-        replicator = self._scheduler.replicator
-        return attempt not in replicator.live or replicator.knows_ended(attempt)
-
-    def _other_leader(self, view: JobView) -> str | None:
-        """Name the node that leads a job, or return None if this node coordinates it."""
-        if view.job in self._scheduler.recovery.led_elsewhere:
-            return self._names.name_of(self._scheduler.recovery.led_elsewhere[view.job][1])
-        if view.job in self._scheduler.coordinator.store.jobs:
-            return None
-        leader = self._guardians(view)[0]
-        return "another guardian" if leader == self._context.me else self._names.name_of(leader)
+        result = await self._context.ask(JobCancellation(job), JobStopped, about=job)
+        return self._answered(self._find(result.job), result)
 
     # --- streams --------------------------------------------------------------------------------
 
@@ -457,9 +411,10 @@ class JobsApi(JobResults):
         job = self._scheduler.coordinator.store.jobs.get(attempt)
         return job.row if job else self._latest(attempt).row
 
-    def _guardians(self, view: JobView) -> tuple[NodeId, ...]:
-        """Return a job's guardians, leader first. Without replication, that is this node."""
-        return self._scheduler.replicator.members_of(view.job) or (self._context.me,)
+    def _requester(self, by: Requester) -> JobRequester:
+        user_name = self._context.owners.name_of(by.user)
+        description = describe_requester(self._context, by)
+        return JobRequester(by.user, user_name, by.node, self._names.name_of(by.node), description)
 
     def _diagnosis(self, view: JobView, sink: str) -> str:
         directory = self._context.node.router.directory
@@ -509,7 +464,7 @@ class JobsApi(JobResults):
             counts={phase.value: phases[phase] for phase in Phase},
             running=self._running(view) if is_running and phases[Phase.HELD] and not wait else 0,
             replaced=view.replaced,
-            guardians=list(map(name, self._guardians(view))),
+            guardians=list(map(name, guardians_of(self._context, view))),
             holders=len({row.holder for row in view.rows if row.holder is not None}),
             failed=sum(view.has_failed(i) for i in range(view.size) if view.rows[i].failures),
             attempt=attempt_number(view),
@@ -517,10 +472,10 @@ class JobsApi(JobResults):
             user=row.user,
             user_name=self._context.owners.name_of(row.user),
             wait=wait,
-            led_by=self._other_leader(view) if is_running else None,
+            led_by=other_leader(self._context, view) if is_running else None,
             outputs_of=row.spec.outputs_of.job if row.spec.outputs_of else None,
             reused=sum(bool(each.reused) for each in view.rows) if row.reuses else 0,
-            cancelled_by=describe_requester(self._context, by) if by else None,
+            cancelled_by=self._requester(by) if by else None,
             warnings=[*(row.warnings or ()), *run_warnings],
             run_warnings=run_warnings,
         )

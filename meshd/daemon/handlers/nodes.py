@@ -37,13 +37,14 @@ from meshd.daemon.sky_rules import describe_rules
 from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
 from meshd.host.backup.home_files import RESTORED
 from meshd.network.forwarding.neighbours import Neighbour
+from meshd.node.requests.job_admission import drained_nodes
 from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import DRAINED, accelerators_in, can_decrypt, memory_in
+from protocols.features import accelerators_in, can_decrypt, memory_in
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -329,17 +330,6 @@ class NodesApi:
             return None
         contacts = router.geometry.contacts_of(site, now, now + HOUR)
         return next((contact.begin for contact in contacts if contact.begin > now), None)
-
-
-def drained_nodes(context: DaemonContext) -> set[NodeId]:
-    """Return the nodes that have announced a drain, except those that have since left or died."""
-    node = context.node
-    return {
-        member
-        for member, known in node.router.directory.members.items()
-        if DRAINED in known.presence.features
-        and node.membership.verdict(member) not in ("left", "gone")
-    }
 
 
 def queue_waits_ns(context: DaemonContext) -> dict[tuple[NodeId, NodeId], Duration]:

@@ -14,12 +14,13 @@ from meshd.daemon.api.schema.base import Request
 from meshd.daemon.api.schema.jobs import JobPlan, PlanJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
-from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_placement import PlacementApi, plan_reuse
-from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
+from meshd.daemon.handlers.job_start import forecast_start
 from meshd.daemon.plan_horizon import plan_until
 from meshd.daemon.predictions import predictions_of
+from meshd.node.requests.job_lookup import find_job
 from meshd.orbits.sky.timescale import format_time, parse_time
+from meshd.queries.job_start import longest_shard, next_shard
 from meshd.queries.region import RegionQuery
 from meshd.queries.region_capacity import (
     Fleet,

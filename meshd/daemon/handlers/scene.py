@@ -13,11 +13,12 @@ from msgspec.structs import replace
 from meshd.daemon.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.daemon.handlers.nodes import drained_nodes, queue_waits_ns
+from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.health import rarest_problems
 from meshd.daemon.work_log import WorkLog
+from meshd.node.requests.job_admission import drained_nodes
 from meshd.queries.predictor import Pair, Predictor
 from meshd.queries.scene.schema import (
     FrameRequest,

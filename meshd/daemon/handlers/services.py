@@ -27,13 +27,8 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_admission import (
-    admit,
-    check_node_sizes,
-    read_spec,
-    reclaim_blobs,
-    retirement_warnings,
-)
+from meshd.daemon.handlers.job_admission import admit, read_spec, reclaim_blobs
+from meshd.node.requests.job_admission import check_node_sizes, retirement_warnings
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound

@@ -33,10 +33,11 @@ from meshd.daemon.api.schema.standing import (
     StartStandingRequest,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
-from meshd.daemon.handlers.job_sizes import check_sizes, size_warnings
+from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
 from meshd.daemon.health import node_problems
 from meshd.network.files.names import name_fault
+from meshd.node.requests.job_admission import retirement_warnings
+from meshd.node.requests.job_sizes import check_sizes, size_warnings
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.standing.member import is_standing_spec

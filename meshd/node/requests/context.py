@@ -17,6 +17,7 @@ from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import Membership
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.predecessors import Predecessors
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.recovery import JobRecovery
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -24,7 +25,7 @@ from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.standing.member import StandingMember
 from meshd.scheduler.standing.origin import StandingOrigin
 from meshd.scheduler.zones.roll_call import RollCalls
-from protocols.types import Instant, NodeId
+from protocols.types import Instant, JobId, NodeId
 
 
 class _Settings(Protocol):
@@ -40,6 +41,10 @@ class _Clock(Protocol):
 
 class _Names(Protocol):
     def name_of(self, node: NodeId) -> str: ...
+
+
+class _Requests(Protocol):
+    def awaits(self, job: JobId) -> bool: ...
 
 
 class AskedNode(Protocol):
@@ -61,11 +66,14 @@ class AskedNode(Protocol):
     standing_member: StandingMember
     publications: Publications
     recovery: JobRecovery
+    predecessors: Predecessors
     roll_calls: RollCalls | None
     is_drained: bool
 
     @property
     def config(self) -> _Settings: ...
+    @property
+    def requests(self) -> _Requests: ...
 
 
 class RequestContext(Protocol):

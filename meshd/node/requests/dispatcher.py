@@ -70,6 +70,10 @@ class RequestDispatcher(DeadlineReporter):
     def next_deadline(self) -> Instant | None:
         return min(self._deadlines.values(), default=None)
 
+    def awaits(self, job: JobId) -> bool:
+        """Return whether a request waits for a job to be accepted."""
+        return job in self._awaited_jobs.values()
+
     def advance(self, caused: list[Effect], now: Instant) -> list[Effect]:
         """Run every request that can go on after an event, which has had the effects `caused`."""
         self._clock.at = now

@@ -6,8 +6,26 @@ from collections.abc import Callable
 from typing import Any
 
 from meshd.core.answers import RequestResult
+from meshd.core.job_requests import (
+    JobCancellation,
+    JobDeletion,
+    JobInspection,
+    JobRetry,
+    JobSubmission,
+)
 from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_cancellation import cancel_job
+from meshd.node.requests.job_inspection import inspect_job
+from meshd.node.requests.job_removal import remove_jobs
+from meshd.node.requests.job_retry import retry_job
+from meshd.node.requests.job_submission import submit_job
 from meshd.node.requests.procedure import Procedure
 
-PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]] = {}
+PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]] = {
+    JobSubmission: submit_job,
+    JobRetry: retry_job,
+    JobCancellation: cancel_job,
+    JobDeletion: remove_jobs,
+    JobInspection: inspect_job,
+}
 """The procedure for each type of `JobRequest`."""

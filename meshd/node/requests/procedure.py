@@ -29,12 +29,18 @@ class WaitUntil:
 
 @dataclass(frozen=True, slots=True)
 class WaitForAcceptance:
-    """A wait for the report that a job is accepted or refused. The `yield` returns it, or None."""
+    """A wait for the report that a job is accepted or refused. The `yield` returns it, or None.
+
+    The report may be an effect of an event that the procedure has yielded since its last wait.
+    """
 
     job: JobId
     within_s: float
     """Timeout in real seconds, which the node stretches by its pace."""
 
+
+PAUSE = WaitUntil(lambda: False, 0)
+"""The shortest wait, with which a long procedure lets the node handle other events."""
 
 Procedure: TypeAlias = Generator[Event | WaitUntil | WaitForAcceptance, Any, _Result]
 """The steps of a request. The `yield` of an event returns the effects that it had."""

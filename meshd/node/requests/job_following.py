@@ -7,11 +7,10 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from meshd.core.storage import DAMAGED
-from meshd.daemon.access.decision import current_principal, is_visible
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_lookup import find_job, visible_id
-from meshd.daemon.handlers.job_ownership import operator_refusal
-from meshd.daemon.handlers.job_references import check_whole_id, removed_reference
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_lookup import find_job, visible_id
+from meshd.node.requests.job_ownership import operator_refusal
+from meshd.node.requests.job_references import check_whole_id, removed_reference
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs import following
 from meshd.scheduler.jobs.attempts import RETRYABLE, first_id
@@ -49,7 +48,7 @@ _FAILURES = {
 """The message for each code with which a job can fail before it has its inputs."""
 
 
-def with_predecessor(context: DaemonContext, spec: JobSpec, job: str | None = None) -> JobSpec:
+def with_predecessor(context: RequestContext, spec: JobSpec, job: str | None = None) -> JobSpec:
     """Return a job with the identity of the job that it follows, if it follows one.
 
     Args:
@@ -62,7 +61,7 @@ def with_predecessor(context: DaemonContext, spec: JobSpec, job: str | None = No
     """
     if not spec.outputs_of:
         return spec
-    if current_principal.get().client:
+    if context.caller.is_client:
         raise MeshError(
             "capability-refused", "a libp2p client cannot use 'outputs_of'; use the control API"
         )
@@ -70,7 +69,7 @@ def with_predecessor(context: DaemonContext, spec: JobSpec, job: str | None = No
         return replace(spec, outputs_of=replace(spec.outputs_of, job=removed))
     view = find_job(context, spec.outputs_of.job)
     name = given_id(view)
-    if not is_visible(view.row.user):
+    if not context.caller.sees(view.row.user):
         raise MeshError(
             "capability-refused", f"{name} is another user's job; follow one of your own"
         )
@@ -85,7 +84,7 @@ def with_predecessor(context: DaemonContext, spec: JobSpec, job: str | None = No
     return replace(spec, outputs_of=replace(spec.outputs_of, job=first_id(view)))
 
 
-def check_predecessor(context: DaemonContext, view: JobView) -> None:
+def check_predecessor(context: RequestContext, view: JobView) -> None:
     """Raise "not-retryable" if the retry of a job would fail at once because of its predecessor."""
     source = view.row.spec.outputs_of
     if not (source and view.row.following):
@@ -101,23 +100,25 @@ def check_predecessor(context: DaemonContext, view: JobView) -> None:
         raise MeshError("not-retryable", message)
 
 
-def awaited_refusal(context: DaemonContext, job: JobId) -> MeshError | None:
+def awaited_refusal(context: RequestContext, job: JobId) -> MeshError | None:
     """Return the error for the removal of a job whose outputs another awaits, or None."""
     view = next(waiting_followers(context.node.scheduler, job), None)
     if view is None:
         return None
-    follower = given_id(view) if is_visible(view.row.user) else "another user's job"
+    follower = given_id(view) if context.caller.sees(view.row.user) else "another user's job"
     message = f"{follower} waits for the outputs of {visible_id(context, job)}"
     return MeshError("job-in-use", f"{message}; wait until it has started, or cancel it")
 
 
-def readers_refusal(context: DaemonContext, job: JobId) -> MeshError | None:
+def readers_refusal(context: RequestContext, job: JobId) -> MeshError | None:
     """Return the error for the removal of outputs that a running job takes as inputs, or None."""
     scheduler = context.node.scheduler
     names = sorted({*scheduler.coordinator.store.running, *scheduler.replicator.live})
     for other in filter(None, map(scheduler.find, names)):
         if other.row.status is JobStatus.RUNNING and _takes_outputs_of(other, job):
-            reader = given_id(other) if is_visible(other.row.user) else "another user's job"
+            reader = (
+                given_id(other) if context.caller.sees(other.row.user) else "another user's job"
+            )
             message = f"{reader} is running on the outputs of {visible_id(context, job)}"
             return MeshError("job-in-use", f"{message}; wait until it has ended, or cancel it")
     return None
@@ -132,7 +133,7 @@ def _takes_outputs_of(view: JobView, job: JobId) -> bool:
     return any(shard.held_by and f"/{job}/shard-" in label for shard, label in inputs)
 
 
-def diagnose_following(context: DaemonContext, view: JobView) -> str:
+def diagnose_following(context: RequestContext, view: JobView) -> str:
     """Return why a job has failed for lack of its predecessor's outputs, or "" if it has not."""
     row = view.row
     source = row.spec.outputs_of

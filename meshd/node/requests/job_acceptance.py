@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import trio
 from msgspec.structs import replace
 
 from meshd.core import JobRetried, JobSubmitted, ReportJob
-from meshd.daemon.access.decision import is_visible
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_admission import needs_one_accelerator
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_admission import needs_one_accelerator
+from meshd.node.requests.procedure import Procedure, WaitForAcceptance, WaitUntil
 from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
@@ -23,14 +21,14 @@ ANSWER_S = 10.0
 """Timeout for the node to accept a submitted job, or to commit a cancellation or a withdrawal."""
 
 
-async def accept(
-    context: DaemonContext,
+def accept(
+    context: RequestContext,
     job: JobId,
     shown: str,
     event: JobSubmitted | JobRetried,
     strict_s: float | None = None,
-) -> None:
-    """Post an event that starts `job`, and wait until the node has accepted the job.
+) -> Procedure[None]:
+    """Perform an event that starts `job`, and wait until the node has accepted the job.
 
     Args:
         shown: The job's id, as the submitter knows it.
@@ -40,26 +38,17 @@ async def accept(
         MeshError: The code with which the node refused the job. Without any answer it is
             "time-out", or "outcome-unknown" for a strict submission.
     """
-
-    def decides(notification: Notification) -> bool:
-        if not isinstance(notification, ReportJob) or notification.job != job:
-            return False
-        return notification.what in ("accepted", "refused")
-
-    with context.driver.subscribe(decides, job) as subscription:
-        await context.driver.submit(event)
-        with trio.move_on_after(ANSWER_S + (strict_s or 0)) as waiting:
-            report = await subscription.next()
-    if waiting.cancelled_caught and strict_s is not None:
+    yield event
+    report: ReportJob | None = yield WaitForAcceptance(job, ANSWER_S + (strict_s or 0))
+    if report is None and strict_s is not None:
         raise _outcome_unknown(shown)
-    if waiting.cancelled_caught:
+    if report is None:
         raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
-    assert isinstance(report, ReportJob)
     if report.what == "refused":
         raise MeshError(report.code, _refusal(context, job, shown, report.code))
 
 
-def _refusal(context: DaemonContext, job: JobId, shown: str, code: str) -> str:
+def _refusal(context: RequestContext, job: JobId, shown: str, code: str) -> str:
     """Explain why the node has refused a job."""
     if code == JOB_EXISTS and context.node.scheduler.has_departed(JobId(shown)):
         moved = f"{shown} was submitted here before, and other nodes have taken it over"
@@ -91,24 +80,36 @@ def _outcome_unknown(shown: str) -> MeshError:
     )
 
 
-async def earlier_submission(
-    context: DaemonContext, job: JobId, spec: JobSpec, strict_s: float | None
-) -> JobView | None:
+def await_decision(context: RequestContext, job: JobId, strict_s: float | None) -> Procedure[None]:
+    """Wait until the earlier submissions with an id are accepted or refused.
+
+    Raises:
+        MeshError: "outcome-unknown" if a strict one is still undecided after the timeout.
+    """
+    scheduler = context.node.scheduler
+    store = scheduler.coordinator.store
+
+    def is_undecided() -> bool:
+        return any(map(scheduler.coordinator.is_undecided, (job, *store.identities.of(job))))
+
+    def is_answered() -> bool:
+        names = (job, *store.identities.of(job))
+        return not (any(map(context.node.requests.awaits, names)) or is_undecided())
+
+    yield WaitUntil(is_answered, ANSWER_S + (strict_s or 0))
+    if is_undecided():
+        raise _outcome_unknown(job)
+
+
+def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> JobView | None:
     """Return the job that a submission repeats, or None if its id is free.
 
     Raises:
-        MeshError: "job-exists" if a different job has the id, or "outcome-unknown" if an earlier
-            strict submission is still undecided after the timeout.
+        MeshError: "job-exists" if a different job has the id.
     """
     scheduler = context.node.scheduler
-
-    def is_decided() -> bool:
-        return not any(scheduler.coordinator.is_undecided(v.job) for v in scheduler.named(job))
-
-    if not await context.driver.wait_until(is_decided, ANSWER_S + (strict_s or 0)):
-        raise _outcome_unknown(job)
     known = [view for view in scheduler.named(job) if not is_void(view)]
-    for view in (each for each in known if is_visible(each.row.user)):
+    for view in (each for each in known if context.caller.sees(each.row.user)):
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
         again = replace(spec, accelerator=chosen)
         # Release 0.4.0 stored the same job without its reservations.
@@ -119,7 +120,7 @@ async def earlier_submission(
     return None
 
 
-async def await_durable(context: DaemonContext, view: JobView, within_s: float) -> None:
+def await_durable(context: RequestContext, view: JobView, within_s: float) -> Procedure[None]:
     """Wait until a job that was submitted before is durable, or has ended.
 
     Raises:
@@ -130,12 +131,12 @@ async def await_durable(context: DaemonContext, view: JobView, within_s: float) 
 
     def is_over() -> bool:
         durability = scheduler.durability(view.job)
-        known = scheduler.find(view.job)
+        known = scheduler.coordinator.store.jobs.get(view.job) or scheduler.find(view.job)
         if durability is None or known is None:
             return False
         return durability.is_safe or known.row.status is not JobStatus.RUNNING
 
-    if not await context.driver.wait_until(is_over, within_s):
+    if not (yield WaitUntil(is_over, within_s)):
         message = f"{given_id(view)} was submitted before and keeps running, but too few guardians"
         raise MeshError("not-durable", f"{message} hold it; see `meshd nodes`")
     if (ended := scheduler.find(view.job)) and is_void(ended):

@@ -5,22 +5,27 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import JobRetried
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_acceptance import (
+from meshd.core.job_requests import (
+    JobAdmitted,
+    JobInspection,
+    JobRetry,
+)
+from meshd.network.files.outputs import SOURCE_MARK
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_acceptance import (
     ANSWER_S,
     accept,
     durability_warnings,
 )
-from meshd.daemon.handlers.job_admission import (
+from meshd.node.requests.job_admission import (
     check_candidates,
-    reclaim_blobs,
 )
-from meshd.daemon.handlers.job_following import check_predecessor
-from meshd.daemon.handlers.job_inspection import RESUBMIT, inspect_job, referral
-from meshd.daemon.handlers.job_lookup import find_job
-from meshd.daemon.handlers.job_ownership import operator_refusal
-from meshd.daemon.handlers.job_start import check_retry_start
-from meshd.network.files.outputs import SOURCE_MARK
+from meshd.node.requests.job_following import check_predecessor
+from meshd.node.requests.job_inspection import RESUBMIT, inspect_job, referral
+from meshd.node.requests.job_lookup import find_job
+from meshd.node.requests.job_ownership import operator_refusal
+from meshd.node.requests.job_start import start_warnings
+from meshd.node.requests.procedure import Procedure, WaitUntil
 from meshd.scheduler.jobs.attempts import (
     ATTEMPTS_MAX,
     RETRYABLE,
@@ -37,16 +42,18 @@ from protocols import abilities
 from protocols.errors import InputError, MeshError
 
 
-async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str]]:
-    """Start the next attempt at a job, and return it with warnings. See `JobsApi.retry`."""
+def retry_job(context: RequestContext, request: JobRetry) -> Procedure[JobAdmitted]:
+    """Start the next attempt at a job, and answer once it is accepted."""
     scheduler = context.node.scheduler
-    view = await _find_after_inquiry(context, job)
+    pins = context.node.blobs.pins
+    pinned = [cid for cid in find_job(context, request.job).row.spec.cids if cid in pins]
+    view = yield from _find_after_inquiry(context, request.job)
     name = given_id(view)
     if error := operator_refusal(context, view, "retry"):
         raise error
     spec = view.row.spec
     attempt = next_attempt_id(view)
-    losses = await _losses_to_repair(context, view)
+    losses = yield from _losses_to_repair(context, view)
     if is_void(view):
         raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
     if attempt is None:
@@ -55,23 +62,20 @@ async def retry_job(context: DaemonContext, job: str) -> tuple[JobView, list[str
         raise referral(context, view, "retry", RESUBMIT)
     check_predecessor(context, view)
     _check_living_candidates(context, view)
-    waits = await check_retry_start(context, view)
-    if find_job(context, first_id(view)).job != view.job:
-        raise MeshError("not-retryable", f"another request has just retried {name}")
-    context.check_store(len(msgspec.msgpack.encode(spec)))
-    if not all(map(context.blobs.has, spec.cids)):
+    waits = start_warnings(context, spec, request.prediction)
+    context.facts.check_store()
+    if context.facts.missing_blobs or any(cid not in pins for cid in pinned):
         message = f"the files of {name} are no longer stored; submit it again with its id"
         raise InputError("blob-missing", f"{message}, and then retry it")
-    reclaim_blobs(context, spec.cids)
-    await accept(context, attempt, name, JobRetried(view.job, losses.shards or msgspec.UNSET))
+    yield from accept(context, attempt, name, JobRetried(view.job, losses.shards or msgspec.UNSET))
     waits += [*_describe(losses), *_describe_unheard(context, losses)]
     waits += [] if view.row.following else _describe_changed_inputs(context, view)
     view = find_job(context, attempt)
     waits += durability_warnings(view, scheduler.replicator.durability(attempt, spec))
-    return view, waits
+    return JobAdmitted(view.job, warnings=tuple(waits))
 
 
-async def _losses_to_repair(context: DaemonContext, view: JobView) -> JobLosses:
+def _losses_to_repair(context: RequestContext, view: JobView) -> Procedure[JobLosses]:
     """Return what a job has lost, or raise "not-retryable" if a retry has nothing to do."""
     status = view.row.status
     rule = "only a failed or cancelled job can be retried, or one that has lost results or outputs"
@@ -80,7 +84,10 @@ async def _losses_to_repair(context: DaemonContext, view: JobView) -> JobLosses:
     is_managed = context.node.scheduler.sink.is_managed(view.job)
     if not is_unfinished and (status is not JobStatus.COMPLETED or is_managed):
         raise MeshError("not-retryable", message)
-    losses = await inspect_job(context, view)
+    yield from inspect_job(context, JobInspection(view.job))
+    if find_job(context, first_id(view)).job != view.job:
+        raise MeshError("not-retryable", f"another request has just retried {given_id(view)}")
+    losses = context.node.publications.losses.losses(view, context.clock.now())
     if not is_unfinished and not losses.shards:
         raise MeshError("not-retryable", "; ".join([message, *_describe_unheard(context, losses)]))
     return losses
@@ -93,7 +100,7 @@ def _describe(losses: JobLosses) -> list[str]:
     return [f"shard {losses.shards[0]}{more} runs again, because what it delivered is missing"]
 
 
-def _describe_unheard(context: DaemonContext, losses: JobLosses) -> list[str]:
+def _describe_unheard(context: RequestContext, losses: JobLosses) -> list[str]:
     if not losses.unheard:
         return []
     node = losses.unheard[0]
@@ -104,7 +111,7 @@ def _describe_unheard(context: DaemonContext, losses: JobLosses) -> list[str]:
     return [f"{silence}, so {advice} if something is missing there"]
 
 
-def _describe_changed_inputs(context: DaemonContext, view: JobView) -> list[str]:
+def _describe_changed_inputs(context: RequestContext, view: JobView) -> list[str]:
     """Warn if a published input of a job now has other content, as far as this node knows."""
     census = context.node.publications.census
     for shard, label in zip(view.row.spec.shards, view.row.input_names or (), strict=False):
@@ -117,7 +124,7 @@ def _describe_changed_inputs(context: DaemonContext, view: JobView) -> list[str]
     return []
 
 
-def _check_living_candidates(context: DaemonContext, view: JobView) -> None:
+def _check_living_candidates(context: RequestContext, view: JobView) -> None:
     """Raise "no-candidates" unless a node that is not gone may run a job."""
     nodes = check_candidates(context, view.row.spec)
     census = context.node.publications.census
@@ -132,12 +139,9 @@ def _check_living_candidates(context: DaemonContext, view: JobView) -> None:
         raise MeshError("no-candidates", f"{message}; {advice}")
 
 
-async def _find_after_inquiry(context: DaemonContext, job: str) -> JobView:
+def _find_after_inquiry(context: RequestContext, job: str) -> Procedure[JobView]:
     """Find a job, once a restored node has given the others some time to report on it."""
     scheduler = context.node.scheduler
     first = first_id(find_job(context, job))
-    if scheduler.recovery.is_inquiring(first):
-        await context.driver.wait_until(
-            lambda: not scheduler.recovery.is_inquiring(first), ANSWER_S
-        )
+    yield WaitUntil(lambda: not scheduler.recovery.is_inquiring(first), ANSWER_S)
     return find_job(context, job)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
-from meshd.daemon.context import DaemonContext
+from meshd.node.requests.context import RequestContext
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
@@ -42,7 +42,7 @@ class NodeSize:
         return self.slots >= limits.slots and not exceeds
 
 
-def check_sizes(context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
+def check_sizes(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
     """Raise "no-candidates", naming the largest node, if too few nodes are large enough."""
     for subject, limits, nodes in _sized_stages(context, spec, beacons):
         small = [node for node in nodes if not node.may_run(limits)]
@@ -66,7 +66,7 @@ def check_sizes(context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, 
 
 
 def size_warnings(
-    context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
+    context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
 ) -> list[str]:
     """Return a warning for each stage that will run on nodes that may lack its memory."""
     warnings = []
@@ -96,7 +96,7 @@ def size_warnings(
     return list(dict.fromkeys(warnings))
 
 
-def outdated_names(context: DaemonContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
+def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
     """Return some names of those of `nodes` whose release lacks a feature of a job, or ""."""
     features = guardian_features(spec)
     outdated = (node for node in nodes if missing_features(context.node.router, node, features))
@@ -104,7 +104,7 @@ def outdated_names(context: DaemonContext, spec: JobSpec, nodes: Iterable[NodeId
 
 
 def _sized_stages(
-    context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
+    context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
 ) -> Iterator[tuple[str, Limits, list[NodeSize]]]:
     """Yield a phrase, the limits and the possible nodes of each stage with cores or memory."""
     names = (spec.stage, *(stage.name for stage in spec.stages))
@@ -115,7 +115,7 @@ def _sized_stages(
 
 
 def _possible_nodes(
-    context: DaemonContext,
+    context: RequestContext,
     spec: JobSpec,
     work: JobSpec | StageSpec,
     beacons: Mapping[NodeId, Beacon],

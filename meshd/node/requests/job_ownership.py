@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.daemon.api.schema.jobs import JobRequester
-from meshd.daemon.context import DaemonContext
+from meshd.node.requests.context import RequestContext
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.jobs.states import JobView
@@ -11,7 +10,7 @@ from protocols.errors import MeshError
 from protocols.job import Requester
 
 
-def operator_refusal(context: DaemonContext, view: JobView, verb: str) -> MeshError | None:
+def operator_refusal(context: RequestContext, view: JobView, verb: str) -> MeshError | None:
     """Return the error for a request such as "cancel", or None if this node may make it."""
     if context.node.scheduler.has_say(context.me, view.job):
         return None
@@ -20,10 +19,9 @@ def operator_refusal(context: DaemonContext, view: JobView, verb: str) -> MeshEr
     return MeshError(OTHER_OPERATOR, f"{message}; ask that operator to {verb} it")
 
 
-def describe_requester(context: DaemonContext, by: Requester) -> JobRequester:
-    """Return who has cancelled or removed a job, as the control API shows it."""
-    name = context.names.name_of(by.node)
+def describe_requester(context: RequestContext, by: Requester) -> str:
+    """Say who has cancelled or removed a job, and at which node."""
     who = {None: "an unknown user", "": "the daemon's owner"}.get(by.user, f"user {by.user}")
-    if user_name := context.owners.name_of(by.user):
+    if user_name := context.facts.user_names.get(by.user or ""):
         who = f"{user_name} ({who})"
-    return JobRequester(by.user, user_name, by.node, name, f"{who} at {name}")
+    return f"{who} at {context.names.name_of(by.node)}"

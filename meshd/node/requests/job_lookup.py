@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from meshd.daemon.access.decision import is_visible
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_ownership import describe_requester
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_ownership import describe_requester
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
@@ -15,7 +14,7 @@ from protocols.errors import InputError, NotFound
 from protocols.types import JobId, NodeId
 
 
-def find_job(context: DaemonContext, name: str) -> JobView:
+def find_job(context: RequestContext, name: str) -> JobView:
     """Return the latest attempt at the job with the given id, identity or unique id prefix.
 
     Raises:
@@ -33,7 +32,7 @@ def find_job(context: DaemonContext, name: str) -> JobView:
     return views[0]
 
 
-def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | None]:
+def find_results(context: RequestContext, name: str) -> tuple[JobId, JobView | None]:
     """Return the identity of the job whose results a user asks for, and its latest attempt.
 
     The attempt is None if this node only stores the job's results. Raises as `find_job` does.
@@ -56,7 +55,7 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     return job, view
 
 
-def user_of_job(context: DaemonContext, job: JobId) -> str | None:
+def user_of_job(context: RequestContext, job: JobId) -> str | None:
     """Return the user of the job with this identity, or None for the owner or an unknown job."""
     scheduler = context.node.scheduler
     if view := scheduler.latest_attempt(job):
@@ -65,7 +64,7 @@ def user_of_job(context: DaemonContext, job: JobId) -> str | None:
     return users.pop() if len(users) == 1 else None
 
 
-def check_not_expired(context: DaemonContext, job: JobId, name: str) -> None:
+def check_not_expired(context: RequestContext, job: JobId, name: str) -> None:
     """Raise "results-expired" if this node's retention has deleted the results of a job."""
     if limit := context.node.scheduler.retention.reason(job):
         cause = {"age": "were older than --results-max-age", "size": "exceeded --results-max-mb"}
@@ -73,7 +72,7 @@ def check_not_expired(context: DaemonContext, job: JobId, name: str) -> None:
         raise NotFound("results-expired", f"{message}; submit it again under a new id")
 
 
-def visible_id(context: DaemonContext, job: str) -> str:
+def visible_id(context: RequestContext, job: str) -> str:
     """Return the id that users see for an identity. It keeps the number of an attempt."""
     scheduler = context.node.scheduler
     led = scheduler.coordinator.store.jobs.get(JobId(job))
@@ -82,7 +81,7 @@ def visible_id(context: DaemonContext, job: str) -> str:
     return long_id + parse_id(job).attempt if long_id else untagged(job)
 
 
-def _all_origins(context: DaemonContext, job: JobId) -> dict[JobId, NodeId]:
+def _all_origins(context: RequestContext, job: JobId) -> dict[JobId, NodeId]:
     """Return the origin of each job that an id can mean, including jobs with only results here."""
     scheduler = context.node.scheduler
     views = scheduler.named(job)
@@ -93,16 +92,16 @@ def _all_origins(context: DaemonContext, job: JobId) -> dict[JobId, NodeId]:
     return origins | {name: node for name, node in stored.items() if node not in origins.values()}
 
 
-def _origins(context: DaemonContext, views: Iterable[JobView]) -> dict[JobId, NodeId]:
+def _origins(context: RequestContext, views: Iterable[JobView]) -> dict[JobId, NodeId]:
     return {first_id(view): view.row.home or context.me for view in views}
 
 
-def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> JobId:
+def _completed(context: RequestContext, prefix: str, known: Iterable[JobId]) -> JobId:
     """Return the caller's one job id that starts with `prefix`. Attempts count as their job.
 
     The id of a removed job is no prefix, or a second `job rm run-1` would delete `run-10`.
     """
-    if context.node.scheduler.removals.log.find(JobId(prefix)):
+    if not context.caller.abbreviates or context.node.scheduler.removals.log.find(JobId(prefix)):
         raise _unknown(context, prefix)
 
     def id_of(job: JobId) -> JobId:
@@ -110,7 +109,7 @@ def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> J
         return given_id(view) if view else untagged(parse_id(job).first)
 
     jobs = (job for job in known if prefix and job.startswith(prefix[:STEM_KEPT]))
-    ids = {id_of(job) for job in jobs if is_visible(user_of_job(context, job))}
+    ids = {id_of(job) for job in jobs if context.caller.sees(user_of_job(context, job))}
     matches = [job for job in ids if job.startswith(prefix)]
     if len(matches) > 1:
         message = f"{prefix!r} matches {len(matches)} jobs; give a longer id"
@@ -120,9 +119,9 @@ def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> J
     return matches[0]
 
 
-def _unknown(context: DaemonContext, name: str) -> NotFound:
+def _unknown(context: RequestContext, name: str) -> NotFound:
     if by := context.node.scheduler.removals.log.find(JobId(name)):
-        who = describe_requester(context, by).description if is_visible(by.user) else "someone else"
+        who = describe_requester(context, by) if context.caller.sees(by.user) else "someone else"
         return NotFound("unknown-job", f"no job {name!r} here; it was removed by {who}")
     message = f"no job {name!r} here; `meshd job ls` lists them"
     if context.node.recovery.restored_at is not None:
@@ -133,7 +132,7 @@ def _unknown(context: DaemonContext, name: str) -> NotFound:
     return NotFound("unknown-job", message)
 
 
-def _ambiguous(context: DaemonContext, name: str, origins: Mapping[JobId, NodeId]) -> InputError:
+def _ambiguous(context: RequestContext, name: str, origins: Mapping[JobId, NodeId]) -> InputError:
     choices = [f"{job} from {context.names.name_of(node)}" for job, node in sorted(origins.items())]
     message = f"{len(origins)} jobs have the id {name!r}; name one of them: {', '.join(choices)}"
     return InputError("ambiguous-job", message)

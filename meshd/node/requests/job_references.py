@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.daemon.access.decision import is_visible
-from meshd.daemon.context import DaemonContext
+from meshd.node.requests.context import RequestContext
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id, is_void, stem_of
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
@@ -23,7 +22,7 @@ def check_whole_id(name: str, view: JobView) -> None:
         raise NotFound("unknown-job", message)
 
 
-def removed_reference(context: DaemonContext, job: str | None, name: JobId) -> JobId | None:
+def removed_reference(context: RequestContext, job: str | None, name: JobId) -> JobId | None:
     """Return the identity of the removed job `name`, if the caller's `job` follows or reuses it.
 
     A submission with an id thus stays idempotent after the removal of a job that it names.
@@ -32,7 +31,7 @@ def removed_reference(context: DaemonContext, job: str | None, name: JobId) -> J
     if job is None or scheduler.named(name):
         return None
     for view in scheduler.named(JobId(job)):
-        if is_void(view) or not is_visible(view.row.user):
+        if is_void(view) or not context.caller.sees(view.row.user):
             continue
         spec = view.row.spec
         for identity in (spec.reuse, spec.outputs_of.job if spec.outputs_of else None):

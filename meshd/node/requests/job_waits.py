@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from functools import cache, partial
 
-from meshd.daemon.api.schema.jobs import AwaitedResource, ShardWait, WaitStatus
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_diagnosis import describe_room
-from meshd.daemon.handlers.job_lookup import visible_id
+from meshd.core.wait_status import AwaitedResource, ShardWait, WaitStatus
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_lookup import visible_id
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.holder.held_shard import RunState, expected_run_ns
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
+from meshd.scheduler.jobs.outputs.refusals import NO_SECOND_HOLDER
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.queue_forecast import NodeRun
 from meshd.scheduler.placement.wait import Awaited, Wait
@@ -57,9 +57,9 @@ RESOURCES: dict[Awaited, AwaitedResource] = {
 
 
 class JobWaits:
-    """The waits of a daemon's jobs and shards at one moment."""
+    """The waits of a node's jobs and shards at one moment."""
 
-    def __init__(self, context: DaemonContext) -> None:
+    def __init__(self, context: RequestContext) -> None:
         scheduler = context.node.scheduler
         self._context = context
         self._name_of = context.names.name_of
@@ -67,7 +67,7 @@ class JobWaits:
         self._now = context.clock.now()
         own = partial(_own_runs, scheduler.runner)
         self._conditions = Conditions(
-            scheduler.coordinator, scheduler.loads, own, context.config.slots, self._now
+            scheduler.coordinator, scheduler.loads, own, context.node.config.work.slots, self._now
         )
         self._shard_wait = cache(self._describe)
 
@@ -162,3 +162,14 @@ def describe_start(
 def counted(count: int, noun: str) -> str:
     """Return a number with its noun, such as "1 shard" or "1,200 shards"."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def describe_room(node: str, code: str) -> str:
+    """Name the room that a job lacks on a node, as a phrase that follows "waits for"."""
+    if code == "store-failed":
+        return f"the store of {node} to work again [{code}]; check that node's disk"
+    if code == NO_SECOND_HOLDER:
+        advice = "free some on another node of its operator, as with `meshd file rm`"
+        return f"room for a second copy of the outputs of {node} [{code}]; {advice}"
+    advice = "free some there, as with `meshd job rm` or `meshd file rm`"
+    return f"room in the store of {node} [{code}]; {advice}"

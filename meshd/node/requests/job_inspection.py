@@ -2,32 +2,48 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+
 from meshd.core import JobInspected
-from meshd.daemon.context import DaemonContext
+from meshd.core.answers import RequestResult
+from meshd.core.job_requests import (
+    JobInspection,
+)
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.procedure import Procedure, WaitUntil
 from meshd.scheduler.jobs.identity import given_id
-from meshd.scheduler.jobs.outputs.losses import JobLosses
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import MeshError
+from protocols.types import NodeId
 
 INSPECTION_S = 5.0
 """Time for which a request waits for a job's sink and holders to say what they keep."""
+
+REFRESH_S = 5.0
+"""Time for which a request waits for the lists of files of the nodes that are in contact."""
 
 RESUBMIT = "submit it again under a new id"
 """The advice for a job that no node can run again."""
 
 
-async def inspect_job(context: DaemonContext, view: JobView) -> JobLosses:
-    """Ask an ended job's sink and holders what they keep, and return what it has lost."""
+def inspect_job(context: RequestContext, request: JobInspection) -> Procedure[RequestResult]:
+    """Ask an ended job's sink and holders what they keep, and wait for those in contact."""
     detector = context.node.publications.losses
-    now = context.clock.now
-    await context.driver.submit(JobInspected(view.job))
-    await context.driver.wait_until(
-        lambda: not detector.is_inspecting(view.job, now()), INSPECTION_S
+    yield JobInspected(request.job)
+    yield WaitUntil(
+        lambda: not detector.is_inspecting(request.job, context.clock.now()), INSPECTION_S
     )
-    return detector.losses(view, now())
+    return RequestResult()
 
 
-def referral(context: DaemonContext, view: JobView, verb: str, fallback: str) -> MeshError:
+def lists_have_arrived(context: RequestContext, nodes: Sequence[NodeId] = ()) -> Callable[[], bool]:
+    """Return the condition that the nodes in contact have answered a `FilesWanted`."""
+    listings = context.node.listings.view()
+    asked = [listings[node] for node in nodes or listings if node in listings]
+    return lambda: not any(each.is_awaited for each in asked)
+
+
+def referral(context: RequestContext, view: JobView, verb: str, fallback: str) -> MeshError:
     """Return the "not-leading" error with which a guardian refuses a request about an ended job.
 
     The user is never sent to a node that has denied the job in the latest `inspect_job`.

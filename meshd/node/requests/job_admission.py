@@ -1,0 +1,421 @@
+"""Admission control for jobs: validation, name resolution, and a check that some node can run them.
+
+A job that no known node can run is refused at once, because it would otherwise wait until its
+deadline.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.core.trust.policy import TrustPolicy
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_following import with_predecessor
+from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
+from meshd.node.requests.job_sizes import check_sizes, outdated_names, size_warnings
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
+from meshd.scheduler.jobs.coordinator.verification import rule_of
+from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    missing_features,
+)
+from protocols.bounds import SHARDS_MAX
+from protocols.errors import MALFORMED, InputError, MeshError, NotFound
+from protocols.features import DRAINED, accelerators_in, best_first, features_of, guardian_features
+from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
+from protocols.platforms import image_platforms_in, pythons_in
+from protocols.record import Beacon
+from protocols.types import SECOND, Cid, Instant, NodeId
+
+_MISSING_MAX = 3
+"""Maximum number of blobs or nodes that one error message lists."""
+
+
+def decode_spec(data: bytes) -> JobSpec:
+    """Decode the job of a request, or raise "bad-job"."""
+    try:
+        return msgspec.msgpack.decode(data, type=JobSpec)
+    except MALFORMED as error:
+        raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
+
+
+def admit(
+    context: RequestContext, spec: JobSpec, job: str | None = None, *, may_follow: bool = False
+) -> JobSpec:
+    """Resolve the names in a submitted job, and check that all its blobs are stored here.
+
+    Args:
+        job: The id that the submission gives to an ordinary job, if any.
+        may_follow: Whether the work is an ordinary job, which alone can have `outputs_of`.
+
+    Raises:
+        InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
+        NotFound: If the job names an unknown job or operator.
+        MeshError: "no-candidates" if the job must run over a region or in sunlight, but this daemon
+            has no constellation.
+    """
+    spec = resolve_spec(context, spec, job)
+    if spec.outputs_of and not may_follow:
+        raise InputError("bad-job", "only an ordinary job can have 'outputs_of'")
+    spec = with_predecessor(context, spec, job)
+    if not context.facts.has_orbits and (
+        spec.placement.region is not None or spec.placement.sunlit
+    ):
+        where = "over a region" if spec.placement.region is not None else "in sunlight"
+        message = f"the job must run {where}, but no orbits are known"
+        raise MeshError("no-candidates", f"{message}; start this daemon with --constellation")
+    check_blobs(context.facts.missing_blobs)
+    return spec
+
+
+def check_blobs(missing: Sequence[Cid]) -> None:
+    """Raise "blob-missing" if any blobs of a submitted job are missing."""
+    if missing:
+        some = ", ".join(missing[:_MISSING_MAX])
+        message = f"{len(missing)} blobs of the job are not here ({some}); put them first"
+        raise InputError("blob-missing", message)
+
+
+def resolve_spec(context: RequestContext, spec: JobSpec, job: str | None = None) -> JobSpec:
+    """Check a job's size and prefix, and resolve the operator and the reused job that it names.
+
+    Raises:
+        InputError: "bad-job" if this node cannot take the job.
+        NotFound: If the job names an unknown job or operator.
+    """
+    if faults := _size_faults(context, spec):
+        raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
+    _check_prefix(context, spec)
+    return resolve_placement(context, resolve_reuse(context, spec, job))
+
+
+def _check_prefix(context: RequestContext, spec: JobSpec) -> None:
+    """Raise "bad-job" if a job would publish its outputs inside the folder of another job."""
+    node = context.node
+    if folder := enclosing_folder(spec.publish or "", node.scheduler, node.publications.census):
+        raise InputError("bad-job", f"the job cannot be accepted: publish: {folder_fault(folder)}")
+
+
+def _size_faults(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Return why a job is too large for one coordinator and cannot be split, if that is so."""
+    if len(spec.shards) <= SHARDS_MAX:
+        return []
+    limit = f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only"
+    if context.node.scheduler.host is None:  # Only child jobs can have more.
+        return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
+    if (size := len(msgspec.msgpack.encode(spec))) > SPLIT_BYTES_MAX:
+        most = f"at most {SPLIT_BYTES_MAX:,} can be replicated"
+        return [f"its shards take {size:,} bytes to describe, and {most}; submit several jobs"]
+    return []
+
+
+def _usable_beacons(context: RequestContext, spec: JobSpec) -> dict[NodeId, Beacon]:
+    """Return the latest load beacon of each node that may be considered for a job.
+
+    Nodes that have left are omitted. So are nodes excluded for wrong results, unless the job
+    verifies its results.
+    """
+    node = context.node
+    now = context.clock.now()
+    loads = node.scheduler.loads
+    ends_at = now + round(spec.deadline_s * SECOND)
+    beacons = {
+        member: beacon
+        for member, (beacon, _) in loads.view(now).items()
+        if node.membership.verdict(member) != "left"
+        and (spec.verify != "none" or loads.reputation.trusts(member, ends_at))
+    }
+    # A node that refuses remote jobs advertises no kinds, but still runs its own jobs.
+    if context.me in beacons and not node.config.work.remote:
+        beacons[context.me] = replace(beacons[context.me], kinds=context.node.config.work.kinds)
+    return beacons
+
+
+def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
+    """Return the known nodes that are able and allowed to run a job.
+
+    Raises:
+        MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
+            requires. The message says what is lacking.
+    """
+    _check_sink(context, spec)
+    beacons = _usable_beacons(context, spec)
+    has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
+    if context.node.roll_calls and not (has_workers or spec.placement.nodes):
+        return []  # Zone summaries may show capacity beyond the neighbourhood.
+    for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
+        _check_kind(context, spec, beacons, kind)
+    _check_python(context, spec, beacons)
+    check_sizes(context, spec, beacons)
+    special = (stage for stage in spec.stages if stage.image or stage.limits.size != (1, 0))
+    works: list[JobSpec | StageSpec] = [spec, *special]
+    allowed = [_allowed_nodes(context, spec, work, beacons) for work in works]
+    placement = spec.placement
+    is_narrowed = placement.labels or placement.operator
+    if placement.nodes or (is_narrowed and not context.node.roll_calls):
+        for work in {shard.stage: spec.work(shard) for shard in spec.shards}.values():
+            _check_settings(context, spec, work)
+    return list(dict.fromkeys(node for nodes in allowed for node in nodes))
+
+
+def check_node_sizes(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Refuse work that may wait for a node if the known ones are too small, and return warnings.
+
+    Raises:
+        MeshError: "no-candidates" as in `check_sizes`, or if no node's release supports `cores`.
+    """
+    if spec.limits.slots > 1:
+        check_candidates(context, spec)
+    beacons = _usable_beacons(context, spec)
+    check_sizes(context, spec, beacons)
+    return size_warnings(context, spec, beacons)
+
+
+def _check_sink(context: RequestContext, spec: JobSpec) -> None:
+    """Raise "no-candidates" if a job publishes its outputs, but its sink's release cannot."""
+    router = context.node.router
+    if not spec.publish or spec.sink is None or spec.sink not in router.directory.members:
+        return
+    if missing_features(router, spec.sink, frozenset(["job.publish"])):
+        name = context.names.name_of(spec.sink)
+        message = f"the sink {name} runs a release that lacks job.publish"
+        raise MeshError("no-candidates", f"{message}; upgrade it, or choose another sink")
+
+
+def _check_kind(
+    context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon], kind: str
+) -> None:
+    """Raise "no-candidates", with advice, if too few nodes run one kind of work."""
+    copies = rule_of(spec.verify).copies
+    able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
+    if able >= copies:
+        return
+    message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
+    if able:
+        message += f", and verify = {spec.verify!r} asks for {copies}"
+    elif kind == "command":
+        message += "; start one with --allow-command"
+        if context.facts.refuses_commands:
+            message += "; this node takes none, because it cannot enforce --sandbox strict"
+    if closed := [node for node, beacon in beacons.items() if beacon.slots and not beacon.kinds]:
+        names = ", ".join(map(context.names.name_of, closed[:_MISSING_MAX]))
+        message += f"; {names} would need --accept-jobs yes"
+    elif not any(beacon.slots for beacon in beacons.values()):
+        message += "; each is drained (meshd undrain ends that), or needs --slots above 0"
+    raise MeshError("no-candidates", message)
+
+
+def _allowed_nodes(
+    context: RequestContext, spec: JobSpec, work: JobSpec | StageSpec, beacons: dict[NodeId, Beacon]
+) -> list[NodeId]:
+    """Return the working nodes on which a stage of a job is allowed, or raise "no-candidates"."""
+    copies = rule_of(spec.verify).copies
+    nodes = list(beacons)
+    refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes, work)
+    able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
+    if len(refused) == len(nodes) or (features_of(spec) and len(able_nodes) < copies):
+        unable = [node for node in nodes if node not in able_nodes]
+        if work.image:  # The platform of a node that runs images says most.
+            unable.sort(key=lambda n: not image_platforms_in(advertised_by(context.node.router, n)))
+        some = _example_refusal(context, spec, unable, refused)
+        message = (
+            f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
+        )
+        more = f", and verify = {spec.verify!r} asks for {copies}" if able_nodes else ""
+        if names := outdated_names(context, spec, (n for n in unable if beacons[n].slots)):
+            more += f"; upgrade {names}"
+        raise MeshError("no-candidates", message + more)
+    return able_nodes
+
+
+def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | StageSpec) -> None:
+    """Raise "no-candidates" if too few of the nodes that a job allows are set up to run a stage.
+
+    A node that is drained, out of contact or short of power counts, since the job can wait for it.
+    """
+    router = context.node.router
+    members = router.directory.members
+    refusal = PlacementConstraints(router).permanent_check(spec, work)
+    copies = rule_of(spec.verify).copies
+    able = 0
+    reasons = []
+    for node in dict.fromkeys(spec.placement.nodes) or members:
+        if node in members and refusal(node):
+            continue
+        if reason := _lacking_setting(context, node, work.kind):
+            reasons.append(f"{context.names.name_of(node)} {reason}")
+        elif (able := able + 1) >= copies:
+            return
+    message = f"{able or 'none'} of the {able + len(reasons)} nodes that the job allows can run it"
+    if able:
+        message += f", and verify = {spec.verify!r} asks for {copies}"
+    raise MeshError("no-candidates", "; ".join([message, *sorted(reasons)[:_MISSING_MAX]]))
+
+
+def _lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
+    """Say which setting keeps a node from running a kind of work for this node, or return ""."""
+    member = context.node.router.directory.members.get(node)
+    idle = context.node.scheduler.loads.idle_beacon(node)
+    if member is None or idle is None or DRAINED in member.presence.features:
+        return ""
+    kinds = context.node.config.work.kinds if node == context.me else idle.kinds
+    if not idle.slots:
+        return "would need --slots above 0"
+    if kind in kinds:
+        return ""
+    if not kinds:
+        return "would need --accept-jobs yes"
+    if kind != "command":
+        return f"runs no work of kind {kind!r}"
+    if node == context.me and context.facts.refuses_commands:
+        return "takes no commands, because it cannot enforce --sandbox strict"
+    return "would need --allow-command"
+
+
+def _check_python(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
+    """Raise "no-candidates", with the versions on offer, if no node has a job's Python."""
+    if not spec.python:
+        return
+    members = context.node.router.directory.members
+    able = (node for node, beacon in beacons.items() if "command" in beacon.kinds and beacon.slots)
+    offered = pythons_in(
+        name for node in able if node in members for name in members[node].presence.features
+    )
+    if offered and spec.python not in offered:
+        raise MeshError(
+            "no-candidates",
+            f"no node offers Python {spec.python}; the nodes offer {', '.join(offered)}. Use one "
+            "of these, or start a node with `meshd up --python PATH`",
+        )
+
+
+def _example_refusal(
+    context: RequestContext, spec: JobSpec, unable: list[NodeId], refused: dict[NodeId, str]
+) -> str:
+    """Explain why one node cannot run a job, preferring a node that the job names.
+
+    Among several nodes, an unmet constraint says more than a lack of slots, which may be intended.
+    """
+    named = [node for node in unable if node in spec.placement.nodes]
+    node = min(named or unable, key=lambda each: each not in refused)
+    if node in refused:
+        reason = refused[node]
+    elif node in drained_nodes(context):
+        reason = "it is drained; meshd undrain on that node ends this"
+    else:
+        reason = "it has no slots, or accepts no jobs of other nodes"
+    return f"{context.names.name_of(node)}: {reason}"
+
+
+def needs_one_accelerator(spec: JobSpec) -> bool:
+    """Return whether a job that allows any accelerator must be pinned to a single kind.
+
+    That is so if its results are verified by exact comparison, because different accelerators round
+    the last bits differently.
+    """
+    return spec.accelerator == ANY_ACCELERATOR and spec.verify != "none" and not spec.tolerance
+
+
+def common_accelerator(context: RequestContext, spec: JobSpec, nodes: list[NodeId]) -> str:
+    """Return the best accelerator that enough of `nodes` have to run every copy of a shard.
+
+    The fallback is the CPU.
+    """
+    members = context.node.router.directory.members
+    copies = rule_of(spec.verify).copies
+    counts = Counter(
+        name for node in nodes for name in accelerators_in(members[node].presence.features)
+    )
+    return next((name for name in best_first(counts) if counts[name] >= copies), CPU)
+
+
+def release_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Return warnings about nodes that cannot honour a job's keys: its memory, or newer ones."""
+    is_sized = any(work.limits.size != (1, 0) for work in spec.works)
+    sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
+    return _guardian_warnings(context, spec) + sizes + reuse_warnings(context, spec)
+
+
+def _guardian_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Return a warning if too few nodes run a release new enough to replicate the job's state.
+
+    A node can be one of a job's guardians only if it understands every key that the job uses.
+    """
+    router = context.node.router
+    features = guardian_features(spec)
+    if not features:
+        return []
+    able = sum(not missing_features(router, node, features) for node in router.directory.members)
+    wanted = min(spec.guardians or 3, len(router.directory.members))
+    if able >= wanted:
+        return []
+    keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
+    known = len(router.directory.members)
+    return [
+        f"only {able} of the {known} nodes run a release that supports {keys}: the "
+        f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others "
+        f"({outdated_names(context, spec, router.directory.members)})"
+    ]
+
+
+def retirement_warnings(context: RequestContext, risk: str, until: Instant | None) -> list[str]:
+    """Return a warning if this node retires before something that is started on it has to end.
+
+    Args:
+        risk: A clause that says what is then lost.
+        until: The deadline of what is started, or None if it has none.
+    """
+    departure = context.node.router.outages.departures.get(context.me)
+    if departure is None or departure.finish <= context.clock.now():
+        return []
+    if until is not None and until <= departure.last_contact:
+        return []
+    last = format_time(departure.last_contact)
+    return [f"this node retires, and has no contact after {last}: {risk}; start it on another node"]
+
+
+def resolve_placement(context: RequestContext, spec: JobSpec) -> JobSpec:
+    """Resolve a job's operator name to an id, and start an undated moving region now.
+
+    Raises:
+        NotFound: "unknown-operator" unless exactly one trusted operator matches.
+    """
+    placement = spec.placement
+    if name := placement.operator:
+        placement = replace(placement, operator=trusted_operator(name, context.node.trust.policy))
+    region = placement.region
+    if region is not None and region.speed_km_h and not region.at:
+        placement = replace(placement, region=replace(region, at=context.clock.now()))
+    return replace(spec, placement=placement)
+
+
+def drained_nodes(context: RequestContext) -> set[NodeId]:
+    """Return the nodes that have announced a drain, except those that have since left or died."""
+    node = context.node
+    return {
+        member
+        for member, known in node.router.directory.members.items()
+        if DRAINED in known.presence.features
+        and node.membership.verdict(member) not in ("left", "gone")
+    }
+
+
+def trusted_operator(name: str, policy: TrustPolicy) -> NodeId:
+    """Return the id of the trusted operator with this name, or this id in base58.
+
+    Raises:
+        NotFound: "unknown-operator" unless exactly one trusted operator matches.
+    """
+    ids = {each.id for each in policy.operators if name in (each.name, each.id)}
+    if len(ids) != 1:
+        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
+        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
+        raise NotFound("unknown-operator", message)
+    return ids.pop()
