@@ -29,6 +29,7 @@ from meshd.core import (
     LivenessHinted,
     OpenLink,
     PayloadOffered,
+    RequestMade,
     RollCallModelled,
     ServiceWanted,
     StatementAccepted,
@@ -43,6 +44,7 @@ from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
 from protocols.errors import ProtocolError
+from protocols.features import MODEL
 from protocols.forward import Packet
 from protocols.types import MINUTE, SECOND, Duration, Instant
 from sim.engine.dormant_links import DormantLinks
@@ -68,6 +70,9 @@ NEIGHBOURHOOD_MAX = 1_024
 INTRODUCTION_NS = MINUTE
 """Interval at which a coordinator is told its neighbourhood anew, because links change."""
 
+MODEL_GOSSIP_NS = SECOND
+"""Interval at which a node with applications is told of the models that are served near it."""
+
 QUEUE_REVIEW_NS = 2 * SECOND
 """Time after which a node's queue is shown to an idle satellite, as its beacons would have done."""
 
@@ -87,6 +92,12 @@ def _may_coordinate(host: Host, frame: bytes) -> bool:
     except ProtocolError:
         return False
     return isinstance(packet, Packet) and host.node.router.is_mine(packet.destination)
+
+
+def _models_known(observer: Host, subject: Host) -> list[str]:
+    """Return the models that one node controls, as far as a running node knows."""
+    member = observer.running.router.directory.members.get(subject.id)
+    return [each for each in member.presence.features if each.startswith(MODEL)] if member else []
 
 
 class _Hosts(dict[str, Host]):
@@ -164,6 +175,8 @@ class LazyWorld(World):
         """The time at which each node was told its neighbourhood, by (host index, incarnation)."""
         self._queued: set[int] = set()
         """The indices of the hosts whose queues are due for a review."""
+        self._with_applications: dict[int, Host] = {}
+        """The hosts that have started applications, by index. They stay whole."""
         self._layout = layout_of(self.lattice.shells)
         self.call_after(ROUND_NS, self._call_the_roll)
 
@@ -236,7 +249,7 @@ class LazyWorld(World):
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
         self._keep_whole(host)
-        if isinstance(event, JobSubmitted | ServiceWanted):
+        if isinstance(event, JobSubmitted | ServiceWanted | RequestMade):
             self._introduce_neighbourhood(host)
         super()._arrive_from_outside(host, event)
 
@@ -329,6 +342,8 @@ class LazyWorld(World):
     # --- what gossip would have told a node -----------------------------------------------------
 
     def _presence_of(self, host: Host) -> StatementAccepted:
+        if host.index in self._with_applications:  # Its presence lists its models.
+            return host.introduction(host, self._span[0])
         return StatementAccepted(host.id, host.presence, self._span[0])
 
     def _planned_hosts(self, host: Host) -> list[Host]:
@@ -336,11 +351,13 @@ class LazyWorld(World):
         sites = host.running.router.planned_peers(host.local_time(self.now)).sites
         return [self._host_at(site) for site in sites]
 
+    def _satellite_peers(self, host: Host) -> list[int]:
+        peers = self.lattice.peers_of(self._sites[host.index], self.now)
+        return [site for site in peers if not self.lattice.is_station(site)]
+
     def _neighbourhood(self, host: Host) -> list[int]:
         """Return the sites of the satellites that a host's gossip reaches, the nearest first."""
-        peers = self.lattice.peers_of(self._sites[host.index], self.now)
-        satellites = [site for site in peers if not self.lattice.is_station(site)]
-        near = self.fleet.within_hops(satellites, NEIGHBOURHOOD_HOPS - 1, self.now)
+        near = self.fleet.within_hops(self._satellite_peers(host), NEIGHBOURHOOD_HOPS - 1, self.now)
         return near[:NEIGHBOURHOOD_MAX]
 
     def _introduce_neighbourhood(self, host: Host) -> None:
@@ -352,6 +369,31 @@ class LazyWorld(World):
         for other in map(self._host_at, self._neighbourhood(host)):
             if host.node is not None and not host.node.gossip.presence(other.id):
                 self.deliver(host, self._presence_of(other))
+
+    def prepare_for_applications(self, host: Host) -> None:
+        self._with_applications[host.index] = self._keep_whole(host)
+        self._gossip_models(host, host.incarnation)
+
+    def _gossip_models(self, host: Host, incarnation: int) -> None:
+        """Keep a node informed of the nearby satellites, and of the models that they control."""
+        if host.incarnation != incarnation:
+            return
+        self._introduce_neighbourhood(host)
+        for other in list(self._with_applications.values()):
+            if host.node is None or other.node is None:
+                continue
+            has_news = _models_known(host, other) != _models_known(other, other)
+            if has_news and self._hears_gossip(host, other):
+                self.deliver(host, self._presence_of(other))
+        self.call_after(MODEL_GOSSIP_NS, self._gossip_models, host, incarnation)
+
+    def _hears_gossip(self, host: Host, author: Host) -> bool:
+        """Return whether a node's gossip would reach a host through the live satellites."""
+        if not self.medium.is_connected(host.index, author.index):
+            return False
+        first = self._satellite_peers(author)
+        relays = self.fleet.within_hops(first, NEIGHBOURHOOD_HOPS - 2, self.now)
+        return not set(self._satellite_peers(host)).isdisjoint(relays)
 
     def _show_queue(self, host: Host) -> None:
         """Give the beacon of a long queue to the nearest idle satellite, which may then steal."""
@@ -446,7 +488,7 @@ class LazyWorld(World):
             self._retire(host)
 
     def retire_idle_nodes(self) -> None:
-        """Make every node dormant that holds no packet, to save the time that idle nodes take.
+        """Make every node dormant that has no packet or application, since idle nodes take time.
 
         Raises:
             ScenarioError: If a job or a letter has been submitted, whose nodes must stay whole.
@@ -454,7 +496,7 @@ class LazyWorld(World):
         if self.recorder.jobs or self.recorder.letters:
             raise ScenarioError("nodes can be retired only before the first job or letter")
         for host in list(self._whole.values()):
-            node = host.node
+            node = None if host.index in self._with_applications else host.node
             if node and not (node.forwarder.view() or node.services.view() or host.disk.unsynced):
                 self._retire(host)
 

@@ -18,7 +18,6 @@ from msgspec import structs
 from meshd.base.names import did_you_mean
 from protocols.errors import InputError
 from sim.drivers.blocking_mesh import BlockingMesh
-from sim.drivers.call_script import CALLS_FILE
 from sim.experiment import drawn_for, open_scenario, prepare
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult, summarize_failed_run, summarize_run
@@ -38,7 +37,7 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import WHOLE_MODES
-from sim.scenario.script_actions import CALLER, caller_script, script_actions
+from sim.scenario.script_actions import CALLER, CALLS_FILE, caller_script, script_actions
 from sim.scenario.topology import Topology, with_truth
 from sim.scenario.unused_keys import unused_key_warnings
 
@@ -69,8 +68,8 @@ class Simulation(BlockingMesh):
         scenario: A dictionary with the keys of a scenario, the path of a .toml or .py file, or the
             name of a bundled scenario. The caller takes the place of the scenario's script.
         seed: The random seed. With the same calls, it gives the same trace as `meshsim run`.
-        actions: The words of the actions for which the nodes must be prepared, unless the scenario
-            has them: `publish`, `publish-sky`, and those of streams and served models.
+        actions: `["publish-sky"]` prepares the run for versions of the sky, unless the scenario
+            has one. The words of other actions are accepted, and need no preparation.
         trace: Whether to compute the hash of the trace. The run is the same without it.
 
     Raises:

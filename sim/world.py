@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from typing import ClassVar
+from typing import ClassVar, Protocol
 
 from meshd.core import (
     BlobStored,
@@ -53,7 +53,7 @@ from meshd.routing.path_cache import search_path
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobView
-from protocols.features import FILES, NODE_FEATURES
+from protocols.features import NODE_FEATURES, STREAMS
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
@@ -118,6 +118,28 @@ SEARCH_NS = 5 * MILLISECOND
 """Simulated time that a search of a lattice takes, which is about the median of a real one."""
 
 
+class ApplicationHooks(Protocol):
+    """The calls by which a world drives the streams and served models that run beside its nodes."""
+
+    def on_started(self, host: Host) -> None:
+        """Restore what the applications of a host had saved before its node crashed."""
+
+    def on_killed(self, host: Host) -> None:
+        """Stop the applications of a host whose node has crashed."""
+
+    def on_wiped(self, host: Host) -> None:
+        """Erase the files of a host's applications."""
+
+    def on_event(self, host: Host, event: Event) -> None:
+        """Observe an event that a host's node is about to handle."""
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        """Observe something that a host's node reports, such as the arrival of a payload."""
+
+    def run_piped(self, host: Host, run: str) -> None:
+        """Start the program of a piped shard."""
+
+
 class World(Simulator):
     """A simulated mesh: `add` nodes, `start` them, then advance time with `run_for`.
 
@@ -130,8 +152,10 @@ class World(Simulator):
     checker: InvariantChecker | None
     planners: NodePlanners | None = None
     """The source of each node's own plan if the sky has versions; otherwise all get `plan`."""
-    features: ClassVar[tuple[str, ...]] = NODE_FEATURES
-    """The optional protocol features that every node advertises."""
+    applications: ApplicationHooks | None = None
+    """The streams and served models of all hosts, or None until the run first uses one."""
+    features: ClassVar[tuple[str, ...]] = (*NODE_FEATURES, STREAMS)
+    """The optional protocol features that every node advertises, as a daemon does."""
     node_type: ClassVar[type[Node]] = Node
     link_layer_type: ClassVar[type[LinkLayer]] = LinkLayer
 
@@ -194,6 +218,10 @@ class World(Simulator):
         }
 
     def _run_shard(self, host: Host, shard: RunShard) -> None:
+        if self.applications and shard.options.piped:
+            # A piped shard runs until it is stopped, or reaches its time limit.
+            shard = replace(shard, estimate_ns=2 * shard.wall_ns)
+            self.applications.run_piped(host, shard.run)
         self.shard_runs[shard.run.rpartition("/")[0]] += 1
         self.recorder.runs.on_started(host, shard, self.now)
         self._executors[host.index].run(shard)
@@ -284,7 +312,7 @@ class World(Simulator):
             work or WorkPolicy(1),
             self.authorities.trust_policy(index, me, site),
             beat_ns=self.options.heartbeat_ns,
-            features=(*self.features, FILES) if self.options.has_files else self.features,
+            features=self.features,
             lattice=self.options.lattice,
             placement=self.options.placement,
         )
@@ -369,6 +397,8 @@ class World(Simulator):
                 self.deliver(host, event)
                 if isinstance(event, Started):
                     self.hold_until_first_commit(host)
+        if self.applications and host.node is node:
+            self.applications.on_started(host)
 
     def _first_events(self, host: Host, rows: tuple[tuple[str, bytes], ...]) -> Iterator[Event]:
         yield started_with(rows, host.blobs, (host.address,))
@@ -434,6 +464,8 @@ class World(Simulator):
         self.crash(host)
         if self.checker:
             self.checker.on_killed(host)
+        if self.applications:
+            self.applications.on_killed(host)
 
     def wipe(self, name: str) -> None:
         """Crash a node and erase its database and blobs. It keeps its key, and stays down."""
@@ -444,6 +476,8 @@ class World(Simulator):
         self._executors[host.index].replace_store()
         host.model_blobs.clear()
         self._unconfigured.add(name)
+        if self.applications:
+            self.applications.on_wiped(host)
 
     def destroy(self, name: str) -> None:
         """Lose a node and its disk permanently. Requests to start it again have no effect."""
@@ -521,6 +555,18 @@ class World(Simulator):
         for other in map(self.host_of, nodes):
             if other is not None and other.config.site:
                 self.inject(host, NodeLocated(other.id, spec.lattice.index_of(other.config.site)))
+
+    def look_up(self, host: Host, names: Iterable[str]) -> None:
+        """Give a running node in a lattice the presences of the far nodes that a request names.
+
+        A daemon pings each of them first, so one that is down or cut off stays unknown.
+        """
+        if self.options.lattice is None:
+            return
+        for other in map(self.host, names):
+            is_unknown = host.node and other.id not in host.node.router.directory.members
+            if is_unknown and other.node and self.medium.is_connected(host.index, other.index):
+                self.deliver(host, other.introduction(host, self.now))
 
     def next_packet_id(self, name: str) -> PacketId:
         """Allocate a new id for a packet or letter that the named node is to send."""
@@ -619,6 +665,16 @@ class World(Simulator):
     def _record(self, host: Host, effect: Effect) -> None:
         if not self.jobs.record(host, effect):
             super()._record(host, effect)
+        if self.applications:
+            self.applications.on_effect(host, effect)
+
+    def handle_event(self, host: Host, event: Event) -> None:
+        if self.applications:
+            self.applications.on_event(host, event)
+        super().handle_event(host, event)
+
+    def prepare_for_applications(self, host: Host) -> None:
+        """Prepare a running host whose applications start. Only a lazy world has work to do."""
 
     def job(self, job: JobId) -> JobView | None:
         """Return the job's state at its leader, or else at a replica; None if no node has it.

@@ -60,8 +60,6 @@ class WorldOptions:
     """The user's placement rule that all nodes follow, or None for the built-in one."""
     parameters: Mapping[str, float] = field(default_factory=dict)
     """The scenario's `parameters`, which only its script reads."""
-    has_files: bool = False
-    """Whether nodes say from the start that they publish files, and not with their first file."""
     has_flows: bool = False
     """Whether blobs move as flows where they can (`sim.engine.blob_flows`), and not as packets."""
     bounds: TimeBounds | None = None

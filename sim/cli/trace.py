@@ -14,7 +14,6 @@ from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from sim.cli.options import RunCode
 from sim.cli.progress import run_progress
-from sim.drivers.call_script import CALLS_FILE
 from sim.experiment import run_experiment
 from sim.report.atomic import check_writable
 from sim.report.run_folder import RESULT_FILE, read_outcome, read_run, topology_of
@@ -22,6 +21,7 @@ from sim.report.trace_file import LONG_RUN_NS, TRACE_FILE, TraceFile, format_ent
 from sim.scenario.files import ScenarioFile
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import WHOLE_MODES, Mode
+from sim.scenario.script_actions import CALLS_FILE
 from sim.sweep.signals import undisturbed
 
 Folder = Annotated[Path, typer.Argument(help="Folder written by `meshsim run`.")]

@@ -30,8 +30,8 @@ from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, NotFound
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
 from protocols.stream import Target
-from protocols.types import SECOND, Instant
-from sim.drivers.application_world import ApplicationWorld
+from protocols.types import SECOND
+from sim.drivers.application_world import Programs, WorldApplications
 from sim.drivers.modelled_executor import ModelledExecutor
 from sim.engine.host import Host
 from sim.engine.modelled_models import ROW_BYTES, TokenCosts, modelled_model, output_of, response_to
@@ -91,12 +91,9 @@ class _Model:
 class ApplicationUsers:
     """Performs a scenario's actions on streams and served models, and records their outcomes."""
 
-    def __init__(self, world: World, topology: Topology, history: HistoryLog | None = None) -> None:
-        assert isinstance(world, ApplicationWorld)
+    def __init__(self, world: World, topology: Topology, history: HistoryLog) -> None:
         self.world = world
-        self._history = history or HistoryLog(lambda: world.now, is_enabled=False)
-        self.recovered_at: Instant = world.now
-        """The time at which the scenario last ended all faults."""
+        self._history = history
         self._failures: list[str] = []
         """A description of each action that a daemon has refused."""
         self._warnings: dict[str, None] = {}
@@ -115,11 +112,15 @@ class ApplicationUsers:
         self._requests: list[RequestOutcome] = []
         self._models: list[_Model] = []
         self.executors: dict[str, ModelledExecutor] = {}
-        world.on_tunnel = self._receive
-        world.on_piped_shard = lambda host, run: self._executor_of(run).work(host, run)
-        world.on_worker_stream = lambda stream, run: self._executor_of(run).accept(stream, run)
+        programs = Programs(
+            on_tunnel=self._receive,
+            on_piped_shard=lambda host, run: self._executor_of(run).work(host, run),
+            on_worker_stream=lambda stream, run: self._executor_of(run).accept(stream, run),
+        )
+        source = None
         if topology.sky is not None and topology.policy is not None:
-            world.plan_source = PlanSource(topology.sky, topology.policy)
+            source = PlanSource(topology.sky, topology.policy)
+        self.applications = WorldApplications(world, programs, source)
 
     def added_to(self, outcome: Outcome) -> Outcome:
         """Return a run's outcome with the streams and with the requests that are due by now."""
@@ -133,7 +134,7 @@ class ApplicationUsers:
 
     def controllers_of(self, model: str) -> list[str]:
         """Return the names of the running nodes that consider themselves a model's controller."""
-        serving = (each for each in self.world.running.items() if each[1].is_serving)
+        serving = (each for each in self.applications.running.items() if each[1].is_serving)
         return sorted(name for name, each in serving if model in each.serving.controllers.kept)
 
     def check_liveness(self) -> None:
@@ -152,9 +153,9 @@ class ApplicationUsers:
             if request.model in served and request.source not in world.revoked
         )
         streams = (stream for stream, _ in self._streams)
-        invariants.check_recovered(streams, requests, self.recovered_at)
+        invariants.check_recovered(streams, requests, world.recovered_at)
         for executor in self.executors.values():
-            executor.log.check_recovered(self.recovered_at)
+            executor.log.check_recovered(world.recovered_at)
         invariants.check_models(world, models)
         for name, serving in living.items():
             invariants.check_replicas(world, name, serving.host.controllers())
@@ -171,14 +172,16 @@ class ApplicationUsers:
     def _model_reached(self, host: Host, name: str, living: dict[str, Serving]) -> _Model | None:
         """Return the model of the controller that a node's look-up of a name leads to, if any."""
         try:
-            node = self.world.name_of(find_model(self.world.context_of(host), name).controller)
+            node = self.world.name_of(
+                find_model(self.applications.context_of(host), name).controller
+            )
         except NotFound:
             return None
         return next((m for m in self._models if m.name == name and m.is_at(living.get(node))), None)
 
     def _living_serving(self) -> dict[str, Serving]:
         """Return the model serving of each running node that has started it and is not revoked."""
-        running = sorted(self.world.running.items())
+        running = sorted(self.applications.running.items())
         revoked = self.world.revoked
         return {
             name: each.serving for name, each in running if each.is_serving and name not in revoked
@@ -196,7 +199,7 @@ class ApplicationUsers:
             origin=model.origin.node,
             is_stopped=bool(model.stops),
             is_stop_kept=any(map(has_kept, model.stops))
-            or any(self.world.has_learnt_of_end(name, model.id) for name in living),
+            or any(self.applications.has_learnt_of_end(name, model.id) for name in living),
             is_origin_intact=has_kept(model.origin),
             controllers=[name for name, serving in living.items() if model.is_at(serving)],
             reason=tombstone.reason if tombstone else None,
@@ -205,17 +208,17 @@ class ApplicationUsers:
     # --- disks ----------------------------------------------------------------------------------
 
     def _disk_of(self, node: str) -> _Disk:
-        return _Disk(node, self.world.disk_losses[node])
+        return _Disk(node, self.applications.disk_losses[node])
 
     def _back_up(self, action: Backup) -> None:
         self.world.injector.table[Backup](action)
         for name in as_names(action.nodes):
-            self.world.back_up_home(self.world.host(name))
+            self.applications.back_up_home(self.world.host(name))
 
     def _roll_back(self, action: Rollback | RestoreBackup) -> None:
         self.world.injector.table[type(action)](action)
         for name in as_names(action.nodes):
-            self.world.restore_home(self.world.host(name))
+            self.applications.restore_home(self.world.host(name))
 
     # --- streams --------------------------------------------------------------------------------
 
@@ -226,11 +229,12 @@ class ApplicationUsers:
         outcome = StreamOutcome(action.source, action.destination, len(data), world.now)
         self._streams.append((outcome, data))
         host = world.host(action.source)
+        world.introduce(host, [world.host(action.destination).id])
         if host.node is None:
             outcome.code = SOURCE_DOWN
             outcome.ended_at = world.now
             return
-        applications = world.applications_of(host)
+        applications = self.applications.at(host)
         applications.nursery.start_soon(self._send, applications.streams, action, number)
 
     async def _send(self, streams: MeshStreams, action: OpenStream, number: int) -> None:
@@ -273,10 +277,11 @@ class ApplicationUsers:
 
     def _map(self, action: MapCalls) -> None:
         host = self.world.host(action.source)
+        self.world.look_up(host, as_names(action.on))
         if host.node is not None:
             name = f"x{len(self.executors)}"
-            self.executors[name] = executor = ModelledExecutor(self.world, action, name)
-            self.world.applications_of(host).nursery.start_soon(executor.run)
+            self.executors[name] = executor = ModelledExecutor(self.applications, action, name)
+            self.applications.at(host).nursery.start_soon(executor.run)
 
     def _executor_of(self, run: str) -> ModelledExecutor:
         return self.executors[run.partition("-")[0]]
@@ -286,6 +291,7 @@ class ApplicationUsers:
     def _serve(self, action: ServeModel) -> None:
         world = self.world
         host = world.host(action.source)
+        world.look_up(host, as_names(action.on))
         if host.node is None:
             return self._failures.append(f"{action.name} was not served: {host.name} is down")
         compute_ns = parse_duration(action.compute)
@@ -307,7 +313,7 @@ class ApplicationUsers:
             on=list(action.on),
             replicas=action.replicas,
         )
-        controllers = world.applications_of(host).serving.controllers
+        controllers = self.applications.at(host).serving.controllers
         try:
             controllers.start(request)
         except MeshError as error:
@@ -327,7 +333,7 @@ class ApplicationUsers:
         host = self.world.host(nodes[0])
         if host.node is None:
             return self._failures.append(f"{action.name} was not stopped: {host.name} is down")
-        controllers = self.world.applications_of(host).serving.controllers
+        controllers = self.applications.at(host).serving.controllers
         live = [model for model, group in controllers.groups.by_model.items() if group.is_member]
         try:
             is_stopped = controllers.stop(action.name)
@@ -352,7 +358,7 @@ class ApplicationUsers:
         host = world.host(action.source)
         if host.node is None:
             return client.fail(len(requests), SOURCE_DOWN)
-        applications = world.applications_of(host)
+        applications = self.applications.at(host)
         if action.tokens:
             applications.nursery.start_soon(client.chat, applications.serving.chats)
         else:
@@ -386,7 +392,7 @@ class _Client:
 
     def __init__(
         self,
-        world: ApplicationWorld,
+        world: World,
         action: Infer,
         requests: list[RequestOutcome],
         models: list[_Model],

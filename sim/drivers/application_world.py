@@ -1,4 +1,4 @@
-"""`ApplicationWorld`, a `World` whose hosts also run the daemon's streams and model serving.
+"""`WorldApplications`, the part of a `World` that runs the daemon's streams and model serving.
 
 The code of `meshd/daemon/applications` and `meshd/apps` runs unchanged on a `GuestLoop`. Only its
 surroundings are replaced: the driver, the blob store and the model worker.
@@ -6,16 +6,15 @@ surroundings are replaced: the driver, the blob store and the model worker.
 
 from __future__ import annotations
 
-import dataclasses
 import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
+from typing import NamedTuple, cast
 
 import trio
 
@@ -31,7 +30,6 @@ from meshd.core import (
     Note,
     PayloadArrived,
     PayloadLost,
-    RunShard,
 )
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.applications.streams import MeshStream
@@ -43,7 +41,7 @@ from meshd.daemon.planner import PlanSource
 from meshd.daemon.saved_files import RestoreFailures
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
-from protocols.features import NODE_FEATURES, STREAM_PORT, STREAMS
+from protocols.features import STREAM_PORT
 from protocols.stream import Target
 from protocols.types import Cid, Instant
 from sim.drivers.guest_loop import GuestLoop
@@ -56,15 +54,9 @@ SUBMISSION_POLL_S = 0.01
 """Interval at which an application checks whether its node has taken a job."""
 
 
-class ApplicationWorld(World):
-    """A simulated mesh with streams and served models. Call `close` when the run is over.
+class Programs(NamedTuple):
+    """The simulated programs to which the applications of all hosts lead."""
 
-    A host's applications start when an action or a packet first needs them, as in a daemon.
-    """
-
-    features = (*NODE_FEATURES, STREAMS)
-    plan_source: PlanSource | None = None
-    """The constellation and link policy, which models that are served over a place need."""
     on_tunnel: Callable[[Host, MeshStream], Awaitable[None]]
     """The program at the exit of every tunnel."""
     on_piped_shard: Callable[[Host, str], Awaitable[None]]
@@ -72,48 +64,50 @@ class ApplicationWorld(World):
     on_worker_stream: Callable[[MeshStream, str], Awaitable[None]]
     """The handler of the stream that a piped shard opens to its caller."""
 
-    @cached_property
-    def running(self) -> dict[str, HostApplications]:
+
+class WorldApplications:
+    """The streams and served models of a simulated mesh. Call `close` when the run is over.
+
+    A host's applications start when an action or a packet first needs them, as in a daemon. The
+    world calls the methods of `ApplicationHooks`.
+
+    Args:
+        plan_source: The constellation and link policy, which a model over a place needs.
+    """
+
+    def __init__(self, world: World, programs: Programs, plan_source: PlanSource | None) -> None:
+        self.world = world
+        self.programs = programs
+        self.plan_source = plan_source
+        self.running: dict[str, HostApplications] = {}
         """The applications that have been started since their host last started, by host name."""
-        return {}
-
-    @cached_property
-    def disk_losses(self) -> Counter[str]:
+        self.disk_losses: Counter[str] = Counter()
         """The number of times that each host's files were erased or rolled back, by host name."""
-        return Counter()
-
-    @cached_property
-    def _ends_known(self) -> dict[str, set[int]]:
+        self._ends_known: dict[str, set[int]] = {}
         """The ids of the models whose tombstones each host has held on its present disk."""
-        return {}
-
-    @cached_property
-    def loop(self) -> GuestLoop:
-        loop = GuestLoop(self)
-        loop.start()
-        return loop
-
-    @cached_property
-    def _homes(self) -> tempfile.TemporaryDirectory[str]:
-        return tempfile.TemporaryDirectory(prefix="meshsim-")
+        self._homes = tempfile.TemporaryDirectory(prefix="meshsim-")
+        self.loop = GuestLoop(world)
+        self.loop.start()
 
     def home_of(self, host: Host) -> Path:
         """Return the real folder in which a host's applications keep files across crashes."""
         return Path(self._homes.name, str(host.index))
 
-    def applications_of(self, host: Host) -> HostApplications:
+    def at(self, host: Host) -> HostApplications:
         """Return the applications of a running host, ready to be called from outside trio."""
         self.loop.wake()
-        if host.name not in self.running:
+        applications = self.running.get(host.name)
+        if applications is None:
             self.home_of(host).mkdir(exist_ok=True)
             self.running[host.name] = applications = HostApplications(self, host)
             self.loop.spawn(applications.run_until_crash)
             self.loop.run_until_idle()
-        return self.running[host.name]
+            self.world.prepare_for_applications(host)
+        return applications
 
     def context_of(self, host: Host) -> DaemonContext:
         """Return a context for look-ups at a running host, without starting its applications."""
-        return _context_of(self, host, _HeapDriver(self, host))
+        return _context_of(self, host, _HeapDriver(self.world, host))
 
     def back_up_home(self, host: Host) -> None:
         """Copy the files of a host's applications, for a later `restore_home`."""
@@ -124,10 +118,9 @@ class ApplicationWorld(World):
         _copy_folder(self.home_of(host).with_suffix(".backup"), self.home_of(host))
         self._on_disk_lost(host.name)
 
-    def wipe(self, name: str) -> None:
-        super().wipe(name)
-        shutil.rmtree(self.home_of(self.host(name)), ignore_errors=True)
-        self._on_disk_lost(name)
+    def on_wiped(self, host: Host) -> None:
+        shutil.rmtree(self.home_of(host), ignore_errors=True)
+        self._on_disk_lost(host.name)
 
     def _on_disk_lost(self, name: str) -> None:
         self.disk_losses[name] += 1
@@ -136,20 +129,17 @@ class ApplicationWorld(World):
     def close(self) -> None:
         """Stop all applications and remove their files."""
         try:
-            if "loop" in vars(self):
-                self.loop.close()
+            self.loop.close()
         finally:
             self._homes.cleanup()
 
-    def _start(self, host: Host) -> None:
-        super()._start(host)
-        if host.node is not None and self.home_of(host).exists():
-            self.applications_of(host)
+    def on_started(self, host: Host) -> None:
+        if self.home_of(host).exists():
+            self.at(host)
 
-    def kill(self, name: str, *, torn: bool = False) -> None:
-        super().kill(name, torn=torn)
-        if (applications := self.running.pop(name, None)) is not None:
-            self._note_ends(name, applications)
+    def on_killed(self, host: Host) -> None:
+        if (applications := self.running.pop(host.name, None)) is not None:
+            self._note_ends(host.name, applications)
             self.loop.wake()
             applications.life.cancel()
 
@@ -164,24 +154,18 @@ class ApplicationWorld(World):
             self._note_ends(name, self.running[name])
         return model in self._ends_known.get(name, ())
 
-    def handle_event(self, host: Host, event: Event) -> None:
+    def on_event(self, host: Host, event: Event) -> None:
         if isinstance(event, BlobStored) and host.name in self.running:
-            self.applications_of(host).driver.notify(event)
-        super().handle_event(host, event)
+            self.at(host).driver.notify(event)
 
-    def _run_shard(self, host: Host, shard: RunShard) -> None:
-        """Start a shard. A piped one runs until it is stopped, or reaches its time limit."""
-        if not shard.options.piped:
-            return super()._run_shard(host, shard)
-        super()._run_shard(host, dataclasses.replace(shard, estimate_ns=2 * shard.wall_ns))
-        self.applications_of(host).nursery.start_soon(self.on_piped_shard, host, shard.run)
+    def run_piped(self, host: Host, run: str) -> None:
+        self.at(host).nursery.start_soon(self.programs.on_piped_shard, host, run)
 
-    def _record(self, host: Host, effect: Effect) -> None:
-        super()._record(host, effect)
+    def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, PayloadArrived | PayloadLost) and effect.port == STREAM_PORT:
-            self.applications_of(host).driver.on_stream(effect)
+            self.at(host).driver.on_stream(effect)
         elif isinstance(effect, BlobFailed) and host.name in self.running:
-            self.applications_of(host).driver.notify(effect)
+            self.at(host).driver.notify(effect)
 
 
 def _copy_folder(source: Path, destination: Path) -> None:
@@ -194,12 +178,12 @@ def _copy_folder(source: Path, destination: Path) -> None:
 class HostApplications(Applications):
     """The applications of one simulated host, from a start to the next crash."""
 
-    def __init__(self, world: ApplicationWorld, host: Host) -> None:
+    def __init__(self, shared: WorldApplications, host: Host) -> None:
         self.life = trio.CancelScope()
-        self.driver = _HeapDriver(world, host)
-        self._on_tunnel = partial(world.on_tunnel, host)
-        self._on_worker_stream = world.on_worker_stream
-        self.context = _context_of(world, host, self.driver)
+        self.driver = _HeapDriver(shared.world, host)
+        self._on_tunnel = partial(shared.programs.on_tunnel, host)
+        self._on_worker_stream = shared.programs.on_worker_stream
+        self.context = _context_of(shared, host, self.driver)
         super().__init__(self.context, {"models": ModelsApi})
 
     @property
@@ -255,8 +239,9 @@ class _HeapDriver(Driver):
         self._notify(notification)
 
 
-def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonContext:
+def _context_of(shared: WorldApplications, host: Host, driver: Driver) -> DaemonContext:
     """Return the parts of a daemon's context that streams, model serving and executors use."""
+    world = shared.world
 
     def local_time() -> Instant:
         return host.local_time(world.now)
@@ -270,11 +255,11 @@ def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonCo
     laboratory.random_id = partial(rng.getrandbits, 62)
     laboratory.open_model_worker = partial(open_modelled_worker, host)
     context = SimpleNamespace(
-        home=world.home_of(host),
+        home=shared.home_of(host),
         config=Config(name=host.name, slots=host.config.work.slots, accept_jobs="yes"),
         me=host.id,
         clock=MissionClock(0, 1.0, 0, time_ns=local_time, monotonic_ns=local_time),
-        plan_source=world.plan_source,
+        plan_source=shared.plan_source,
         node=driver.node,
         driver=driver,
         names=NodeNames(host.id, driver.node.router),

@@ -1,40 +1,39 @@
 """`BlockingMesh`, which offers every call of `ExperimentMesh` without `await`.
 
-Its methods are generated from those of `ExperimentMesh`, with their signatures and docstrings, so
-a call is defined only once.
+Each method wraps that of `ExperimentMesh`. It takes its docstring from there, and so do type
+checkers its signature, so a call is defined only once.
 """
 
 from __future__ import annotations
 
 import inspect
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, wraps
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Self, TypeVar, get_args
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from meshd.core.roster import forget_statements
-from protocols.errors import InputError, MeshError
+from meshd.orbits.contacts.plan import ContactPlan
+from protocols.errors import MeshError
 from protocols.tag import tag_of
 from protocols.types import SECOND, Instant
 from sim.drivers.call_script import CallScript
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.experiment_mesh import ExperimentMesh
 from sim.drivers.scenario_runner import ScenarioRunner
-from sim.drivers.stepping import Stepper, ThreadStepper
+from sim.drivers.stepping import Stepper
 from sim.engine.identity import forget_signatures
 from sim.invariants.checker import Violation
-from sim.scenario.actions import Action, ApplicationAction, Publish, PublishSky
+from sim.outcomes.outcome import PairContacts
+from sim.scenario.actions import Action, ApplicationAction
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Scenario
-from sim.scenario.script_actions import may_do, script_actions
 from sim.scenario.topology import Topology
 
+P = ParamSpec("P")
 T = TypeVar("T")
-
-_PREPARED = (get_args(ApplicationAction), (Publish,), (PublishSky,))
-"""The groups of actions for which nodes are prepared at their start, if the run may have one."""
 
 READING_CALLS = frozenset(
     (
@@ -45,15 +44,20 @@ READING_CALLS = frozenset(
 """The calls that leave a run unchanged. They are not recorded, and work after it has ended."""
 
 
-def _with_calls(cls: type[T]) -> type[T]:
-    """Give a class a counterpart of each public method and property of `ExperimentMesh`."""
-    for name, member in inspect.getmembers(ExperimentMesh):
-        if not name.startswith("_"):
-            setattr(cls, name, _method(member) if callable(member) else _property(member))
-    return cls
+@overload
+def _blocking(
+    method: Callable[Concatenate[ExperimentMesh, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingMesh, P], T]: ...
 
 
-def _method(method: Callable[..., Any]) -> Callable[..., Any]:
+@overload
+def _blocking(
+    method: Callable[Concatenate[ExperimentMesh, P], T],
+) -> Callable[Concatenate[BlockingMesh, P], T]: ...
+
+
+def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a method of `ExperimentMesh` as one of `BlockingMesh`, which needs no `await`."""
     call = f"{'await ' * inspect.iscoroutinefunction(method)}mesh.{method.__name__}"
 
     @wraps(method)
@@ -69,7 +73,8 @@ def _method(method: Callable[..., Any]) -> Callable[..., Any]:
     return blocking
 
 
-def _property(member: property) -> property:
+def _property(member: Any) -> Any:
+    """Return a property of `ExperimentMesh` as one of `BlockingMesh`."""
     return property(lambda self: member.__get__(self._run.calls), doc=member.__doc__)
 
 
@@ -78,22 +83,69 @@ def _reusable(value: Any) -> Any:
     return list(value) if isinstance(value, Iterator) else value
 
 
-@_with_calls
 class BlockingMesh:
     """A mesh of the `heap` driver whose calls return when they are done. It needs no event loop."""
 
+    names: Final[tuple[str, ...]] = _property(ExperimentMesh.names)
+    stations: Final[tuple[str, ...]] = _property(ExperimentMesh.stations)
+    plan: Final[ContactPlan | None] = _property(ExperimentMesh.plan)
+    contacts: Final[tuple[PairContacts, ...]] = _property(ExperimentMesh.contacts)
+    now: Final[Instant] = _property(ExperimentMesh.now)
+    now_s: Final[float] = _property(ExperimentMesh.now_s)
+
+    run_until = _blocking(ExperimentMesh.run_until)
+    run_for = _blocking(ExperimentMesh.run_for)
+    next_arrival = _blocking(ExperimentMesh.next_arrival)
+    do = _blocking(ExperimentMesh.do)
+    satellites_over = _blocking(ExperimentMesh.satellites_over)
+    start = _blocking(ExperimentMesh.start)
+    kill = _blocking(ExperimentMesh.kill)
+    restart = _blocking(ExperimentMesh.restart)
+    partition = _blocking(ExperimentMesh.partition)
+    heal = _blocking(ExperimentMesh.heal)
+    outage = _blocking(ExperimentMesh.outage)
+    restore = _blocking(ExperimentMesh.restore)
+    cut = _blocking(ExperimentMesh.cut)
+    mend = _blocking(ExperimentMesh.mend)
+    skew = _blocking(ExperimentMesh.skew)
+    reboot = _blocking(ExperimentMesh.reboot)
+    flip_bit = _blocking(ExperimentMesh.flip_bit)
+    renew = _blocking(ExperimentMesh.renew)
+    send = _blocking(ExperimentMesh.send)
+    ping = _blocking(ExperimentMesh.ping)
+    post = _blocking(ExperimentMesh.post)
+    transfer = _blocking(ExperimentMesh.transfer)
+    submit = _blocking(ExperimentMesh.submit)
+    publish = _blocking(ExperimentMesh.publish)
+    publish_sky = _blocking(ExperimentMesh.publish_sky)
+    standing = _blocking(ExperimentMesh.standing)
+    packet = _blocking(ExperimentMesh.packet)
+    letter = _blocking(ExperimentMesh.letter)
+    job = _blocking(ExperimentMesh.job)
+    is_right = _blocking(ExperimentMesh.is_right)
+    was_damaged = _blocking(ExperimentMesh.was_damaged)
+    problems = _blocking(ExperimentMesh.problems)
+    usage = _blocking(ExperimentMesh.usage)
+    work = _blocking(ExperimentMesh.work)
+    measure = _blocking(ExperimentMesh.measure)
+    plot = _blocking(ExperimentMesh.plot)
+    mark = _blocking(ExperimentMesh.mark)
+    claim = _blocking(ExperimentMesh.claim)
+    state = _blocking(ExperimentMesh.state)
+    states = _blocking(ExperimentMesh.states)
+    metrics = _blocking(ExperimentMesh.metrics)
+    table = _blocking(ExperimentMesh.table)
+
     def __init__(self, scenario: Scenario, topology: Topology, seed: int, *, trace: bool) -> None:
         mode = mode_of(scenario, topology.folder, "heap")
-        has_tasks = may_do(scenario, topology.folder, *get_args(ApplicationAction))
-        stepper = ThreadStepper() if has_tasks else Stepper()
+        stepper = Stepper()
         # Each seed has other node ids, with which these caches would fill tens of megabytes.
         for forget in (forget_statements, forget_signatures, tag_of.cache_clear):
             stepper.on_close.callback(forget)
         self._release = weakref.finalize(self, stepper.close)
         try:
             nodes: NodeMesh = stepper.call(partial(NodeMesh, scenario, topology, seed, mode))
-            if nodes.users:
-                stepper.on_close.callback(nodes.users.world.close)
+            stepper.on_close.callback(nodes.close)
             self._open: SteppedRun | None = SteppedRun(scenario, topology, nodes, stepper, trace)
         except BaseException:
             self._release()
@@ -104,10 +156,6 @@ class BlockingMesh:
         """The scenario's `parameters`, by name."""
         self.duration_s = self._run.calls.duration_s
         """The length of the scenario, in seconds."""
-
-    if TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Any: ...
 
     @property
     def _run(self) -> SteppedRun:
@@ -136,7 +184,7 @@ class SteppedRun(ScenarioRunner):
         super().__init__(scenario, topology, nodes, stepper.on_progress)
         self.stepper = stepper
         self.calls = ExperimentMesh(self)
-        self.script = CallScript(script_actions(scenario, topology.folder).words)
+        self.script = CallScript(has_sky_versions=nodes.sky_operator is not None)
         self.wall_s = 0.0
         """The real time that the calls which change the run have taken."""
         self.is_finished = False
@@ -144,9 +192,6 @@ class SteppedRun(ScenarioRunner):
         """The exception that has left the nodes in the middle of an event, or "" if none has."""
         self._world = nodes.world
         self._world.trace.is_hashed = trace
-        self._unprepared = tuple(
-            group for group in _PREPARED if not may_do(scenario, topology.folder, *group)
-        )
 
     def change(
         self, function: Callable[[], Any], record: Callable[..., None] = lambda was_refused: None
@@ -179,19 +224,9 @@ class SteppedRun(ScenarioRunner):
             record(was_refused=was_refused)
 
     async def act(self, action: Action) -> str:
-        self._check_prepared(action)
+        if isinstance(action, ApplicationAction):
+            await self.stepper.move_to_own_thread()
         return await super().act(action)
-
-    def schedule(self, at: Instant, action: Action) -> None:
-        self._check_prepared(action)
-        super().schedule(at, action)
-
-    def _check_prepared(self, action: Action) -> None:
-        if any(type(action) in group for group in self._unprepared):
-            word = type(action).__struct_config__.tag
-            advice = f'make the mesh with Simulation(..., actions=["{word}"])'
-            message = f"the nodes must be prepared for `{word}` when they start: {advice}"
-            raise InputError("unsupported-action", message)
 
     def warn_at_line(self, message: str) -> None:
         where = self.stepper.calling_line()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from keyword import iskeyword
 from pathlib import PurePath
@@ -12,9 +13,7 @@ import msgspec
 import numpy as np
 
 from sim.scenario.actions import ACTIONS
-
-CALLS_FILE = "simulation_calls.py"
-"""Name of the script in the folder of a saved `Simulation`."""
+from sim.scenario.script_actions import SKY_VERSIONS_FLAG
 
 CALLS_MAX = 100_000
 """Maximum number of calls that are recorded. A longer run goes on, but cannot be repeated."""
@@ -25,23 +24,19 @@ _OPENING = '''\
 from contextlib import suppress
 
 from sim.scenario import actions
-
-
-async def experiment(mesh):
-    if False:  # The calls that a script names decide how its nodes are prepared.
-        await mesh.work()'''
-"""The text of the script up to its first call."""
+'''
+"""The docstring and the imports of the script."""
 
 
 class CallScript:
     """The source of an experiment, to which each call that changes a mesh adds a statement.
 
     Args:
-        declared: The words of the actions for which the nodes were prepared.
+        has_sky_versions: Whether the run was prepared for `publish-sky`.
     """
 
-    def __init__(self, declared: Iterable[str]) -> None:
-        self._declared = sorted(declared)
+    def __init__(self, *, has_sky_versions: bool) -> None:
+        self._has_sky_versions = has_sky_versions
         self._statements: list[str] = []
         self.trouble = ""
         """The reason why the script cannot repeat the run, or "" if it can."""
@@ -64,10 +59,13 @@ class CallScript:
     @property
     def source(self) -> str:
         """The script. If it cannot repeat the run, it fails at once and gives the reason."""
-        lines = [f'    await mesh.do("{word}")' for word in self._declared]
         refusal = f"this run cannot be repeated: {self.trouble}"
-        lines += [f"raise RuntimeError({refusal!r})"] if self.trouble else self._statements
-        return "\n    ".join((_OPENING, *lines)) + "\n"
+        lines = [f"raise RuntimeError({refusal!r})"] if self.trouble else self._statements
+        body = "\n    ".join(lines) or "pass"
+        # The calls alone would mislead if the run had refused a version, or had published none.
+        is_needed = self._has_sky_versions or re.search("publish.?sky", body, re.IGNORECASE)
+        flag = f"\n{SKY_VERSIONS_FLAG} = {self._has_sky_versions}\n" if is_needed else ""
+        return f"{_OPENING}{flag}\n\nasync def experiment(mesh):\n    {body}\n"
 
 
 def _arguments(arguments: Iterable[Any], keys: Mapping[str, Any]) -> str:

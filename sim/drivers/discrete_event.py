@@ -66,6 +66,7 @@ from sim.scenario.actions import (
     Restart,
     Restore,
     Send,
+    ServeModel,
     Settled,
     Standing,
     Start,
@@ -80,7 +81,6 @@ from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
-from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
 from sim.scenario.workload import busiest_holder
 from sim.world import World, WorldOptions, post_letter
@@ -111,8 +111,9 @@ class NodeMesh:
         self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
         """The requests of clients and their answers, if the scenario has a `liveness` table."""
         self._clients = HistoryClients.attached_to(world, self.history) if has_history else None
-        self.users = _users_of(world, scenario, setting, self.history)
-        """The programs that use streams and served models, or None if the scenario has none."""
+        self.users: ApplicationUsers | None = None
+        """The programs that use streams and served models, or None before the first of them."""
+        self._setting = setting
         self._census = _census_of(world, setting, mode)
         self._log = SampleLog(scenario.start)
         self._services = ServiceClient(world)
@@ -149,7 +150,7 @@ class NodeMesh:
             **self.world.injector.table,
             Recover: self._recover,
             Settled: self._check_liveness,
-            **(self.users.table if self.users else {}),
+            **dict.fromkeys(get_args(ApplicationAction), self._start_applications),
         }
 
     @property
@@ -162,14 +163,27 @@ class NodeMesh:
     async def run_until_arrival(self, at: Instant) -> None:
         self.world.run_while(lambda: not self.recorder.ends_wait, at)
 
+    def check_possible(self, action: Action) -> None:
+        """Raise `InputError` "unsupported-action" if the world was built without what it needs."""
+        if isinstance(action, PublishSky) and not self.sky_operator:
+            reason = (
+                'unless the script spells the word out, as in do("publish-sky", **keys), '
+                'or the mesh is made with Simulation(..., actions=["publish-sky"])'
+            )
+        elif isinstance(action, ServeModel) and self.sky_operator:
+            reason = "in a run with `publish-sky`: simulated models are placed under one sky"
+        elif self.mode not in WHOLE_MODES and isinstance(action, ApplicationAction):
+            reason = f'in mode {self.mode}: set mode = "full"'
+        else:
+            return
+        word = type(action).__struct_config__.tag
+        raise InputError("unsupported-action", f"the heap driver cannot {word!r} {reason}")
+
     async def act(self, action: Action) -> str:
         perform = self._table.get(type(action))
         if perform is None:
             word = type(action).__struct_config__.tag
-            message = f"the heap driver cannot {word!r}"
-            if isinstance(action, ApplicationAction | PublishSky):
-                message += f' unless the script spells the word out, as in do("{word}", **keys)'
-            raise InputError("unsupported-action", message)
+            raise InputError("unsupported-action", f"the heap driver cannot {word!r}")
         if not isinstance(action, TRAFFIC):
             self.world.settle()
         if self._log.awaits_convergence and isinstance(action, LifecycleAction):
@@ -251,8 +265,9 @@ class NodeMesh:
             runs=tuple(recorder.runs),
             history=tuple(self.history.entries),
         )
+        outcome = self.users.added_to(outcome) if self.users else outcome
         if not isinstance(world, LazyWorld):
-            return self.users.added_to(outcome) if self.users else outcome
+            return outcome
         whole = world.whole_names
         return msgspec.structs.replace(
             outcome,
@@ -261,7 +276,24 @@ class NodeMesh:
             counters={**outcome.counters, WHOLE_PEAK_COUNTER: world.whole_peak},
         )
 
+    def close(self) -> None:
+        """Stop the applications and remove their files, in the thread that has started them."""
+        if self.users:
+            self.users.applications.close()
+
     # --- actions --------------------------------------------------------------------------------
+
+    def _start_applications(self, action: ApplicationAction) -> None:
+        """Add applications to the world, and perform the first action that needs them.
+
+        Only a run with such an action imports the daemon's code, which takes a second.
+        """
+        from sim.drivers.application_users import ApplicationUsers
+
+        self.users = ApplicationUsers(self.world, self._setting, self.history)
+        self.world.applications = self.users.applications
+        self._table |= self.users.table
+        self._table[type(action)](action)
 
     def _send(self, action: Send | Ping) -> str:
         port, payload, lifetime_ns, durable = packet_of(action)
@@ -315,8 +347,6 @@ class NodeMesh:
         self._operator.recover()
         if self.sky_operator:
             self.sky_operator.recover()
-        if self.users:
-            self.users.recovered_at = self.now
 
     def _check_liveness(self, action: Settled) -> None:
         if self._overtime and self.world.checker and self.now == self._end:
@@ -347,24 +377,6 @@ def _sky_operator_of(world: World, scenario: Scenario, setting: Topology) -> Sky
     operator = SkyOperator(world, scenario, setting, partial(_add_hosts, world, scenario))
     operator.attach()
     return operator
-
-
-def _has_applications(scenario: Scenario, setting: Topology) -> bool:
-    return may_do(scenario, setting.folder, *get_args(ApplicationAction))
-
-
-def _users_of(
-    world: World, scenario: Scenario, setting: Topology, history: HistoryLog
-) -> ApplicationUsers | None:
-    """Return the programs of a scenario that has streams or served models, or else None.
-
-    Only such a scenario imports the daemon's code, which takes a second.
-    """
-    if not _has_applications(scenario, setting):
-        return None
-    from sim.drivers.application_users import ApplicationUsers
-
-    return ApplicationUsers(world, setting, history)
 
 
 def _census_of(world: World, setting: Topology, mode: Mode) -> PlannedCensus | NodeCensus:
@@ -418,8 +430,7 @@ def run_mesh(
             result: T = done.value
             return result
         finally:
-            if mesh.users:
-                mesh.users.world.close()
+            mesh.close()
 
 
 def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full") -> World:
@@ -441,7 +452,6 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         lattice=setting.lattice,
         placement=setting.placement,
         parameters=scenario.parameters or {},
-        has_files=may_do(scenario, setting.folder, Publish),
         has_flows=mode == "flows",
         truth=setting.truth,
         clock_errors_ns=setting.clock_errors_ns,
@@ -450,7 +460,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy:
-        _check_lazy(scenario, setting)
+        _check_lazy(scenario)
         flying = default_computer(node, "satellite").work_policy(craft_of(scenario, setting.folder))
         grounded = default_computer(node, "ground").work_policy()
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
@@ -471,10 +481,8 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     return world
 
 
-def _check_lazy(scenario: Scenario, setting: Topology) -> None:
+def _check_lazy(scenario: Scenario) -> None:
     """Refuse what a lattice cannot have if its nodes are created only when they are reached."""
-    if _has_applications(scenario, setting):
-        raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
     if scenario.hardware:
         raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
     if Storage().with_keys_of(scenario.node) != Storage():
@@ -490,16 +498,14 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
         if setting.lattice is not None:
             work = work_at(setting.lattice, name, work)
         if name not in world.hosts:
-            world.add(name, name if setting.is_site(name) else "", work, computers[name].speed)
+            site = name if setting.is_site(name) else ""
+            host = world.add(name, site, work, computers[name].speed)
+            host.config = replace(host.config, labels=computers[name].labels)
             world.set_storage(name, *computers[name].storage)
 
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:
     """Return the fastest `World` class that can simulate the scenario in this mode."""
-    if _has_applications(scenario, setting):
-        from sim.drivers.application_world import ApplicationWorld
-
-        return ApplicationWorld
     if mode != "paths":
         return World if mode in WHOLE_MODES else PacketWorld
     plan = setting.plan

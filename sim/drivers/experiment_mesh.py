@@ -6,7 +6,7 @@ import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from functools import partial
+from functools import cache, partial
 from numbers import Real
 from pathlib import PurePath
 from typing import Any, TypeAlias, TypeVar, get_args
@@ -20,6 +20,7 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.types import SECOND, Instant, JobId
+from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh_observer import MeshObserver
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.drivers.script_transfers import ScriptTransfers
@@ -187,14 +188,20 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If a scenario file with this entry would be refused, or `at` has passed.
             InputError: "unsupported-action" if the driver does not support the action.
         """
-        runner = self._runner
         entry = _entry(action, keys)
-        at = entry.pop("at", None)
-        checked = _action(entry, is_bounded=not isinstance(action, Submit))
         if isinstance(action, msgspec.Struct) and action.at != "0s":
             self._runner.warn_at_line(
                 f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until'
             )
+        return await self._perform(entry, is_bounded=not isinstance(action, Submit))
+
+    async def _perform(self, entry: dict[str, Any], *, is_bounded: bool) -> str:
+        """Check an entry of a timeline, and perform or schedule each of its steps."""
+        runner = self._runner
+        at = entry.pop("at", None)
+        checked = _action(entry, is_bounded=is_bounded)
+        if isinstance(self._mesh, NodeMesh):
+            self._mesh.check_possible(checked)
         if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
             self._is_unstarted = False
             await runner.run_until(self.now)
@@ -428,7 +435,7 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
         """
         entry = _entry({"do": "submit", "from": source, "to": sink}, spec)
-        return await self.do(_action(entry, is_bounded=False))
+        return await self._perform(entry, is_bounded=False)
 
     async def publish(
         self, node: str, name: str, size_bytes: int = 100_000, *, urgent: bool = False
@@ -696,16 +703,22 @@ def _action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
         is_bounded: If false, a job may be larger than in a file and have 0 or 1 as a flag, as
             `submit` has always allowed.
     """
-    has_sizes = not (is_bounded or entry.get("workflow") or entry.get("published"))
-    sizes = ("shards", "stages", "model_bytes", "input_bytes") if has_sizes else ()
-    large = {key: entry[key] for key in sizes if type(entry.get(key)) is int and entry[key] > 1}
+    limits = {} if is_bounded else _size_limits()
+    large = {k: entry[k] for k in limits if type(entry.get(k)) is int and entry[k] > limits[k]}
     flags = () if is_bounded else ("gather", "varying")
     entry = entry | {key: bool(entry[key]) for key in flags if entry.get(key) in (0, 1)}
     try:
-        action = action_from_mapping(entry | dict.fromkeys(large, 1))
+        action = action_from_mapping(entry | {key: limits[key] for key in large})
     except ScenarioError as error:
         raise ScenarioError(f"cannot {entry['do']}: {error.message}") from None
     return msgspec.structs.replace(action, **large)
+
+
+@cache
+def _size_limits() -> dict[str, int]:
+    """Return a file's upper bound for each size of a job that `submit` lets a script exceed."""
+    keys = msgspec.json.schema(Submit)["$defs"]["Submit"]["properties"]
+    return {key: keys[key]["maximum"] for key in ("shards", "stages", "model_bytes", "input_bytes")}
 
 
 def _plain(value: Any) -> Any:

@@ -25,7 +25,7 @@ from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.stream import Target
 from protocols.types import SECOND
-from sim.drivers.application_world import ApplicationWorld
+from sim.drivers.application_world import WorldApplications
 from sim.engine.host import Host
 from sim.invariants.executors import ExecutorLog
 from sim.scenario.actions import MapCalls
@@ -53,11 +53,13 @@ class _Link:
 class ModelledExecutor:
     """One executor, from its opening until its workers have ended or its node has crashed."""
 
-    def __init__(self, world: ApplicationWorld, action: MapCalls, name: str) -> None:
+    def __init__(self, applications: WorldApplications, action: MapCalls, name: str) -> None:
+        world = applications.world
         self.log = ExecutorLog(
             action.source, action.count, action.workers, action.retries, world.now
         )
         self._world = world
+        self._applications = applications
         self._action = action
         self._name = name
         self._host = world.host(action.source)
@@ -71,7 +73,7 @@ class ModelledExecutor:
     async def run(self) -> None:
         """Open the executor, make the calls, stay idle for a while, and close it."""
         request = OpenExecutorRequest({}, self._action.workers)
-        context = self._world.applications_of(self._host).context
+        context = self._applications.at(self._host).context
         try:
             self._driver = PoolDriver(context, self._name, self._spec(), request, self._on_report)
             await self._driver.find_nodes()
@@ -178,7 +180,7 @@ class ModelledExecutor:
 
     async def work(self, host: Host, run: str) -> None:
         """Run a worker until its stream or its shard ends. Even a local one uses a stream."""
-        streams = self._world.applications_of(host).streams
+        streams = self._applications.at(host).streams
         try:
             stream = streams.open(self._host.id, Target("worker", run))
         except MeshError:  # The coordinator learns of it when the shard ends.

@@ -18,7 +18,7 @@ from sim.scenario import actions
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import has_lattice
 from sim.scenario.schema import Mode, Scenario
-from sim.scenario.script_actions import ScriptActions, script_actions
+from sim.scenario.script_actions import CALLS_FILE, ScriptActions, script_actions
 from sim.scenario.script_source import ScriptUse, script_use_of
 
 PACKET_METRICS = (
@@ -123,6 +123,7 @@ def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse, done: ScriptActions
     words = sorted(str(each.__struct_config__.tag) for each in done.kinds - {*QUICK_ACTIONS})
     needs = {
         "the link policy lattice needs whole nodes": has_lattice(scenario),
+        "a Simulation has whole nodes": Path(scenario.script).name == CALLS_FILE,
         "this scenario has jobs": scenario.jobs,
         "this scenario has letters": scenario.letters,
         "[liveness] needs invariant checks": scenario.liveness,

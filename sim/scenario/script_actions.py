@@ -1,7 +1,6 @@
 """Static analysis of the timeline actions that an experiment script may perform with `do`.
 
-The heap driver must know them before the run, because they decide the simulation mode and the
-protocol features that every node advertises.
+The heap driver uses them to choose the fastest simulation mode, and to prepare versions of the sky.
 """
 
 from __future__ import annotations
@@ -13,15 +12,18 @@ from typing import NamedTuple
 
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
-from sim.scenario.actions import ACTIONS, Action, Publish, PublishSky
+from sim.scenario.actions import ACTIONS, Action, PublishSky
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
 
 CALLER = "<caller>"
 """The name that stands for the code that drives a `Simulation`, which has no file to analyse."""
 
-_METHODS: dict[str, type[Action]] = {"publish": Publish, "publish_sky": PublishSky}
-"""The methods of a script's mesh whose actions must be known before the run."""
+CALLS_FILE = "simulation_calls.py"
+"""Name of the script in the folder of a saved `Simulation`."""
+
+SKY_VERSIONS_FLAG = "HAS_SKY_VERSIONS"
+"""The variable by which that script says whether its run was prepared for `publish-sky`."""
 
 
 class ScriptActions(NamedTuple):
@@ -56,13 +58,18 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     path = folder / scenario.script
     files = (path, *(path.parent / name for name in own_modules(path)))
     nodes = [node for file in files for node in _nodes_of(file)]
+    for node in nodes if path.name == CALLS_FILE else ():
+        match node:
+            case ast.Assign([ast.Name(name)], ast.Constant(flag)) if name == SKY_VERSIONS_FLAG:
+                return ScriptActions(frozenset([PublishSky] if flag else []))
     members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
     words = [word for word in map(_word_of_do, nodes) if word]
     is_exact = len(words) == members.count("do")
     if not is_exact:
         words = [*members, *map(_mention, nodes)]
     kinds = {kind for word, kind in ACTIONS.items() if word in words or kind.__name__ in words}
-    kinds.update(kind for method, kind in _METHODS.items() if method in members)
+    if "publish_sky" in members:
+        kinds.add(PublishSky)
     return ScriptActions(frozenset(kinds), is_exact)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
+from protocols.features import FILES
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
@@ -18,7 +19,8 @@ def test_either_holder_gets_its_copy_back_after_losing_its_disk_between_passes()
     begins = [START + number * 90 * MINUTE for number in range(10)]
     rows = [(0, 1, begin, begin + MINUTE) for begin in begins]
     plan = plan_from_contacts(["satellite", "ground"], rows, LIGHT, (START, START + 15 * HOUR))
-    world = World(1, plan, physics=WorldOptions(roster="all", has_files=True))
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    world.features += (FILES,)
     for name, site in zip("ab", plan.names, strict=True):
         world.add(name, site, WORKER)
     world.start()

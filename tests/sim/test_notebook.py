@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 OPEN_MODELS = """
 import asyncio, os, signal, threading
 long = scenario | {"duration": "1d"}
-both = [Simulation(long, actions=["serve-model"]) for _ in range(2)]
+both = [Simulation(long) for _ in range(2)]
 for each in both:
     each.run_for(2)
     each.do("serve-model", source="a", on=["b"])

@@ -192,7 +192,7 @@ def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mod
         ('mesh.do("submit", source="a", to="b", shards=10_001)', "shards: .*<= 10000"),
         ('mesh.submit("a", "b")', "missing required field `shards`"),
         ('mesh.submit("a", "b", shards=2.5)', "shards: expected `int`, got `float`"),
-        ('mesh.do("str" + "eam", source="a", to="b")', "spells the word out"),
+        ('mesh.do("publish" + "-sky", source="a", files=["x"])', "spells the word out"),
         ("mesh.run_for(None)", "not a duration: None"),
         ('mesh.packet("x")', "no packet has the id 'x'"),
         ('mesh.job("x")', "no job has the id 'x'"),

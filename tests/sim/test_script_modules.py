@@ -11,7 +11,7 @@ import pytest
 
 from sim.experiment import open_scenario, prepare
 from sim.report.run_folder import files_digest, files_of, read_record, write_run
-from sim.scenario.actions import Publish
+from sim.scenario.actions import Wipe
 from sim.scenario.errors import ScenarioError
 from sim.scenario.script_actions import may_do
 from sim.scenario.script_modules import own_modules
@@ -158,9 +158,9 @@ def test_the_analysis_follows_the_mesh_or_gives_up(
     assert (use.is_complete, use.members) == (members is not None, members or set())
 
 
-def test_the_actions_of_a_module_count_for_the_mode_and_the_features(tmp_path: Path):
+def test_the_actions_of_a_module_count_for_the_mode(tmp_path: Path):
     path = write_script(tmp_path, "await work.calls.wipe(mesh)", "import work", files=WORK)
-    assert may_do(open_scenario(str(path)).scenario, tmp_path, Publish)
+    assert may_do(open_scenario(str(path)).scenario, tmp_path, Wipe)
     assert outcome_of(path).mode == "full"
 
 

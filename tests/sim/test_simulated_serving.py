@@ -45,9 +45,13 @@ SERVE = ServeModel(source="origin", on=("a", "b"), compute="100ms", at="3s")
 """The action that serves the model."""
 
 
+def controllers_of(mesh: NodeMesh) -> list[str]:
+    return mesh.users.controllers_of("model") if mesh.users else []
+
+
 def run(
     *timeline: Action,
-    look: Callable[[NodeMesh], object] = lambda mesh: mesh.users.controllers_of("model"),
+    look: Callable[[NodeMesh], object] = controllers_of,
     craft: str = "none",
     seconds: int = 80,
     operators: int = 0,
@@ -91,7 +95,9 @@ def test_a_model_outlives_its_origin_and_then_its_replica() -> None:
 
 def test_a_model_that_was_stopped_stays_stopped_when_its_origin_returns() -> None:
     def look(mesh: NodeMesh) -> tuple[int, int]:
-        running = [each for each in mesh.users.world.running.values() if each.is_serving]
+        if mesh.users is None:
+            return 0, 0
+        running = [each for each in mesh.users.applications.running.values() if each.is_serving]
         replicas = sum(len(each.serving.host.controllers()) for each in running)
         return replicas, sum(len(each.serving.controllers.groups.by_model) for each in running)
 
@@ -109,7 +115,7 @@ def test_a_model_that_was_stopped_stays_stopped_when_its_origin_returns() -> Non
 
 
 def replicas_on(mesh: NodeMesh) -> list[str]:
-    running = sorted(mesh.users.world.running.items())
+    running = sorted(mesh.users.applications.running.items()) if mesh.users else []
     return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
 
 
@@ -270,10 +276,10 @@ def test_a_daemon_refuses_odd_deployments_and_more_groups_than_its_limit(
     def look(mesh: NodeMesh) -> object:
         if mesh.now != mesh.start + 5 * SECOND:
             return None
-        world = mesh.users.world
+        world = mesh.world
         origin = world.host("origin")
-        (group,) = world.applications_of(origin).serving.controllers.groups.own()
-        user = world.applications_of(world.host("user")).serving.controllers
+        (group,) = mesh.users.applications.at(origin).serving.controllers.groups.own()
+        user = mesh.users.applications.at(world.host("user")).serving.controllers
         for model, replicas in enumerate((1 << 40, 1, 1, 1)):
             spec = replace(group.deployment.spec, id=model, name=f"model-{model}")
             deployment = replace(group.deployment, spec=spec, replicas=replicas)

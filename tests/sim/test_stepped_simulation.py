@@ -83,7 +83,7 @@ def test_meshes_open_at_once_have_the_trace_of_a_script(tmp_path, scenario, call
     )
     with (
         Simulation(scenario, 2, actions=actions) as other,
-        Simulation(scenario, 3, actions=actions) as mesh,
+        Simulation(scenario, 3) as mesh,
         Simulation(script, 3) as from_file,
     ):
         step(calls, other, mesh, from_file)
@@ -102,7 +102,7 @@ def test_a_served_model_leaves_the_process_as_it_was(tmp_path, monkeypatch, capf
 
     async def cell() -> None:
         before = process()
-        with Simulation(PAIR, actions=["serve-model"]) as mesh:
+        with Simulation(PAIR) as mesh:
             step(MODELS, mesh)
             await asyncio.sleep(0)
             assert process() == before
@@ -238,8 +238,31 @@ def test_a_bad_argument_is_explained(keys, message):
 
 
 @pytest.mark.parametrize("at", [None, 3])
-def test_an_action_that_needs_prepared_nodes_says_how_to_get_them(at):
+def test_an_action_that_needs_prepared_nodes_says_how_to_get_them(tmp_path, at):
     with Simulation(PAIR) as mesh:
-        with pytest.raises(InputError, match=r'actions=\["serve-model"\]'):
-            mesh.do("serve-model", source="a", at=at)
-        assert mesh.finish().met
+        with pytest.raises(InputError, match=r'actions=\["publish-sky"\]'):
+            mesh.publish_sky("a", "new.tle", at=at)
+        result = mesh.finish()
+        assert result.met
+        assert hash_of_run(mesh.save(tmp_path, report=False) / "repeat.toml") == result.trace_hash
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{"outputs_of": "first"}, {"published": "clean/*"}, {"shards": 2, "count": 2, "rate_hz": 5}],
+    ids=lambda keys: next(iter(keys)),
+)
+@pytest.mark.long
+def test_the_keys_of_a_job_work_alike_in_a_file_in_do_and_in_submit(keys):
+    ends = {"from": "a", "to": "a"}
+    first = ends | {"name": "first", "shards": 2, "estimate_s": 0.1, "publish": "clean", "at": "2s"}
+    keys = keys | {"name": "second", "estimate_s": 0.1, "at": "5s"}
+    with (
+        Simulation(PAIR | {"jobs": [first, ends | keys]}) as filed,
+        Simulation(PAIR | {"jobs": [first]}) as done,
+        Simulation(PAIR | {"jobs": [first]}) as submitted,
+    ):
+        done.do("submit", **ends, **keys)
+        submitted.submit("a", "a", **keys)
+        assert len({mesh.finish().trace_hash for mesh in (filed, done, submitted)}) == 1
+        assert submitted._outcome().jobs[1].delivered == 2

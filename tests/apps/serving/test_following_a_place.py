@@ -112,7 +112,7 @@ def reasons_of(mesh: NodeMesh) -> list[str]:
     """Return why each satellite took over the service or the model, as far as the origin knows."""
     if mesh.users is None:
         return [each.why for each in mesh.world.node("Origin").services.view()[0].tenures]
-    running = mesh.users.world.running.get("Origin")
+    running = mesh.users.applications.running.get("Origin")
     controller = running and running.serving.controllers.kept["model"]
     return [each.why for each in controller.handovers] if controller else []
 
@@ -130,7 +130,7 @@ def kill_holder(mesh: NodeMesh) -> None:
     if mesh.users is None:
         holder = mesh.world.node("Origin").services.view()[0].row.node
     else:
-        controllers = mesh.users.world.running["Origin"].serving.controllers
+        controllers = mesh.users.applications.running["Origin"].serving.controllers
         holder = controllers.kept["model"].assignments[0].holder
     assert holder is not None
     mesh.world.kill(mesh.world.name_of(holder))

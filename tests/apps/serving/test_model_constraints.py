@@ -82,7 +82,7 @@ async def test_labels_hold_through_failures_and_restarts(tmp_path: Path) -> None
 
 
 def hosts_of(mesh: NodeMesh) -> list[str]:
-    running = sorted(mesh.users.world.running.items())
+    running = sorted(mesh.users.applications.running.items()) if mesh.users else []
     return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
 
 
@@ -190,7 +190,7 @@ def test_a_replica_leaves_a_node_that_cannot_afford_a_shard_without_losing_a_req
 
 def test_another_operator_gets_only_its_share_of_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
     def look(mesh: NodeMesh) -> dict[bool, int]:
-        running = mesh.users.world.running
+        running = mesh.users.applications.running if mesh.users else {}
         trust = mesh.world.node("origin").trust
         operators = {
             name: trust.operator_of(mesh.world.host(name).id) for name in ("origin", *"ab")
