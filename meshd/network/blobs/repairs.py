@@ -43,14 +43,14 @@ class Repairs:
         known = (self.pins.source_of(cid), *self._blob_holders.of(cid))
         if (requests := self._request(cid, known, now)) and self.pins.begin_repair(cid, now):
             effects += requests
-        return effects + self._request(cid, self.holds.sources_of(cid), now)
+        return effects + self._request(cid, self.pins.holds.sources_of(cid), now)
 
     def on_vanished(self, cid: Cid) -> list[Effect]:
         """Request a blob that a restored owner has found to be gone.
 
         No node has a route at that moment, so the fetch waits for one.
         """
-        return _repair(cid, self._others(self.holds.sources_of(cid)), RESTART_REPAIR_NS)
+        return _repair(cid, self._others(self.pins.holds.sources_of(cid)), RESTART_REPAIR_NS)
 
     def _request(self, cid: Cid, holders: Iterable[NodeId | None], now: Instant) -> list[Effect]:
         """Return the request to repair a damaged blob, unless none of `holders` has a route."""
