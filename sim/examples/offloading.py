@@ -103,7 +103,7 @@ class OffloadingEnv(gymnasium.Env[Floats, np.int64]):
 
 def _submit(mesh: Simulation, source: str, node: str, **task: float) -> str:
     keys = {"shards": 1, "guardians": 1, "model_bytes": 100, "deadline_s": DEADLINE_S}
-    return str(mesh.submit(source, source, on=[node], **keys, **task))
+    return mesh.submit(source, source, on=[node], **keys, **task)
 
 
 def play(policy: Callable[[Floats], np.int64], seeds: Iterable[int]) -> Floats:
