@@ -37,8 +37,8 @@ from meshd.network.gossip.want_list import WANTED_MAX
 from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
 from meshd.node.subscribers import Part
-from meshd.scheduler.jobs import services
-from meshd.scheduler.jobs.coordinator import coordinator, store
+from meshd.scheduler.jobs import archive, services
+from meshd.scheduler.jobs.coordinator import coordinator
 from meshd.scheduler.jobs.guardian import replicator
 from meshd.scheduler.jobs.holder import shard_runner
 from meshd.scheduler.jobs.sink import sink
@@ -236,7 +236,8 @@ def _piece_timeout_ns(fetch: BlobFetch) -> int:
 def _jobs(node: Node) -> tuple[Usage, ...]:
     view = node.scheduler.view()
     return (
-        ("jobs", len(view.jobs), coordinator.JOBS_MAX + store.ENDED_MAX),
+        ("jobs", len(view.jobs), coordinator.JOBS_MAX + archive.RECENT_JOBS_MAX),
+        ("archived jobs", len(node.scheduler.archive.stubs.by_name), archive.ARCHIVED_JOBS_MAX),
         ("auctions", view.auctions, auction.AUCTIONS_MAX),
         ("placement explanations", view.explanations, broker.EXPLANATIONS_MAX),
         ("slots reserved", view.holds, slots.HOLDS_MAX),

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from meshd.core import Started
+from meshd.core import RowsRead, Started
 from meshd.core.roster import Member
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
@@ -20,6 +20,7 @@ from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
+from meshd.scheduler.jobs.archive import stored_view
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.features import FILES, MODEL
 from protocols.letter import STREAM_PASSED
@@ -475,8 +476,8 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
     require(wanted[0] == wanted[1], about, host.name, "links")
     numbered = fresh.gossip.tables().own_sequence >= node.gossip.tables().own_sequence
     require(numbered, about, host.name, "sequence")
-    jobs = {view.job: view for view in fresh.scheduler.coordinator.view()}
-    for view in node.scheduler.coordinator.view():
+    jobs = {view.job: view for view in _recorded_jobs(fresh, host)}
+    for view in _recorded_jobs(node, host):
         there = jobs.pop(view.job, None)
         same = there is not None and _durable_state(there) == _durable_state(view)
         active = node.scheduler.coordinator.store.jobs.get(view.job)
@@ -484,6 +485,18 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
             same = there is not None and there.row == view.row  # Leases of children are not stored.
         require(same, about, host.name, there, view)
     require(not jobs, about, host.name, jobs)
+
+
+def _recorded_jobs(node: Node, host: Host) -> list[JobView]:
+    """Return a node's jobs, and check that each archived one can be read from the disk."""
+    archive = node.scheduler.archive
+    views = list(node.scheduler.coordinator.view())
+    for name in archive.stubs.by_name:
+        read = RowsRead(tuple((key, host.rows.get(key)) for key in archive.keys_of(name)))
+        view = stored_view(name, read, host.id)
+        require(view is not None, "a restarted node recovers its state", host.name, name)
+        views += [view] if view else []
+    return views
 
 
 def _stored_links(node: Node) -> dict[NodeId, tuple[str, ...]]:

@@ -147,6 +147,21 @@ async def committed(*performed: list[Effect]) -> list[bytes | None]:
     return [value for rows in stub.commits for key, value in rows if key == "key"]
 
 
+async def test_a_read_sees_the_rows_that_wait_for_a_blocked_store() -> None:
+    stub = Stub()
+    driver = new_driver()
+    stub.gate.set()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(driver.run, ports_of(stub))
+        stub.gate = trio.Event()
+        driver._perform([Persist("a", b"1"), Persist("b", b"1")])
+        await trio.testing.wait_all_tasks_blocked()
+        driver._perform([Persist("b", b"2")])
+        read = await driver.read_rows(("a", "b", "c"))
+        assert read.rows == (("a", b"1"), ("b", b"2"), ("c", None))
+        nursery.cancel_scope.cancel()
+
+
 async def test_rows_are_committed_in_the_order_of_their_events() -> None:
     """Two batches wait for one slow commit: the later value of a key must win."""
     values = [str(number).encode() for number in range(20)]

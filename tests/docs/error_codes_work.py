@@ -349,6 +349,11 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A node has removed second copies of outputs, because another node keeps them instead.",
             "Nothing.",
         ),
+        "job-forgotten": (
+            "A node has lost the record of an old job, because its archive was full or the record "
+            "was damaged. The job's results and outputs stay.",
+            "Remove the jobs that you no longer need with `meshd job rm`, or check the disk.",
+        ),
         "outputs-removed": (
             "A node has removed a job's published outputs for `meshd job rm --outputs`.",
             "Nothing.",

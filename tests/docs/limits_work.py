@@ -104,6 +104,10 @@ JOBS = (
         "characters",
     ),
     Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
+    Limit("ended jobs in a node's memory", "meshd.scheduler.jobs:RECENT_JOBS_MAX"),
+    Limit(
+        "archived attempts at jobs", "meshd.scheduler.jobs:ARCHIVED_JOBS_MAX", "", "job-forgotten"
+    ),
     Limit("removals of jobs that await one node", "meshd.scheduler.jobs:REMOVALS_MAX"),
     Limit("removed jobs whose remover a node remembers", "meshd.scheduler.jobs:REMOVERS_MAX"),
     Limit("runs of a shard that meet damage at no cost", "meshd.scheduler.jobs:DAMAGES_MAX"),

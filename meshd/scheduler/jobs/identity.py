@@ -22,6 +22,9 @@ WITHDRAWN = "withdrawn"
 JOB_EXISTS = "job-exists"
 """The code with which a job is refused if a different job has its id."""
 
+VOID_CODES = (WITHDRAWN, JOB_EXISTS)
+"""The codes of jobs that have ended without ever being accepted."""
+
 STEM_KEPT = 16
 """Number of leading characters of a long id that its identity keeps. A hash replaces the rest."""
 
@@ -79,7 +82,7 @@ def given_id(view: JobView) -> JobId:
 
 def is_void(view: JobView) -> bool:
     """Return whether a job ended without ever being accepted, which leaves its id free."""
-    return view.row.code in (WITHDRAWN, JOB_EXISTS)
+    return view.row.code in VOID_CODES
 
 
 def meant_by_id(views: list[JobView], me: NodeId) -> list[JobView]:

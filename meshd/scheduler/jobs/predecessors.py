@@ -213,6 +213,9 @@ class Predecessors:
         attempt = wait.following.attempt
         if wait.completed:
             return self._read_more(wait, wait.completed)
+        if attempt in self._store.stubs.by_name:  # Another node has accepted the follower.
+            self.polls.add(wait.job, now + POLL_BACKOFF.first_ns)
+            return self._scheduler.archive.load([attempt])
         view = self._scheduler.find(attempt)
         if view and view.row.deadline == wait.following.ends_at:
             if view.row.status in _END_CODES:

@@ -252,6 +252,8 @@ class Publications(DeadlineReporter):
                 return self._copy(message, now)
             case OutputsCopied():
                 return self._on_copied(source, message, now)
+            case AskDelivered() if self._scheduler.archive.lacks([message.outputs.job]):
+                return self._scheduler.archive.defer(event, (message.outputs.job,))
             case AskDelivered() if answer := self._answer(message):
                 return [self._courier.send(source, answer, now)]
             case OutputsSettled():

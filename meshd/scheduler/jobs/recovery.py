@@ -44,9 +44,9 @@ from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.recovery_state import Inquiry, RecoveryState
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
-from meshd.scheduler.jobs.restored_rows import INQUIRY_ROW, RESTORED_ROW, as_unknown
+from meshd.scheduler.jobs.restored_rows import RESTORED_ROW, as_unknown
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, ShardRow
+from meshd.scheduler.jobs.states import INQUIRY_ROW, JobRow, JobStatus, JobView, ShardRow
 from meshd.scheduler.placement.constraints import operator_of
 from meshd.scheduler.replication.state import END_KEY
 from protocols import abilities
@@ -185,6 +185,8 @@ class JobRecovery:
                 return [
                     self._courier.send(source, find_jobs(self._scheduler, source, message), now)
                 ]
+            case ReadRecord() if self._scheduler.archive.lacks([message.job]):
+                return self._scheduler.archive.defer(arrived, (message.job,))
             case ReadRecord():
                 return [
                     self._courier.send(source, read_record(self._scheduler, source, message), now)

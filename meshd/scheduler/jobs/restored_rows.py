@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.core.rows import RowKind, RowPolicy, decode_time, packed
+from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.scheduler.jobs.attempts import RETRYABLE
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
@@ -24,6 +24,7 @@ from meshd.scheduler.jobs.job_ids import is_child, is_task
 from meshd.scheduler.jobs.replicated_rows import job_row_from, shards_of
 from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import (
+    INQUIRY_ROW,
     JOB_ROW,
     RESTORED,
     RESULT_ROW,
@@ -37,14 +38,10 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
 from protocols.appended import shortened
-from protocols.bounds import Node_
 from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
 RESTORED_ROW = RowKind("restored", decode_time, RowPolicy.REWRITTEN)
 """The stored row that holds the time of the node's latest declared restore."""
-
-INQUIRY_ROW = RowKind("restored-job/", packed(tuple[Node_, ...]), RowPolicy.REWRITTEN)
-"""The row that lists nodes to ask about a job. Its first attempt's id follows."""
 
 SKIPPED_TURNS = 100_000
 """Least number of turn ids that a restored service skips. It skips fewer than twice as many."""

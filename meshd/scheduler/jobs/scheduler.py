@@ -28,6 +28,7 @@ from meshd.core import (
     JobForgotten,
     JobRetried,
     JobSubmitted,
+    JobsWanted,
     NodeForgotten,
     Note,
     OutagesChanged,
@@ -41,6 +42,7 @@ from meshd.core import (
     ReportJob,
     RosterLoaded,
     RoutesChanged,
+    RowsRead,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
@@ -55,6 +57,7 @@ from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import NodeContext
+from meshd.scheduler.jobs.archive import JobArchive
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
@@ -230,7 +233,14 @@ class Scheduler:
         """Create the parts that store results and delete them, and name the sources of repairs."""
         hops = self._receipts.take_result_hops
         self.sink = Sink(context, hops, self._has_ended, blobs.repairs, self.ownership)
-        self.retention = ResultRetention(retention, self.sink, context.steady, context.pins.sizes)
+        self.archive = JobArchive(self._me, self.coordinator, self.replicator, self.sink)
+        self.retention = ResultRetention(
+            retention,
+            self.sink,
+            context.steady,
+            context.pins.sizes,
+            self.archive.on_results_expired,
+        )
         self.removals = JobRemovals(
             context, self.coordinator, self.replicator, self.sink, self.ownership
         )
@@ -376,7 +386,7 @@ class Scheduler:
             view = self.latest_attempt(name)
             if self.replicator.is_replicated(name) if view is None else not is_void(view):
                 return True
-        return self.has_departed(job)
+        return self.has_departed(job) or bool(self.archive.stubs.named(job))
 
     def _coordinated(self, job: JobId) -> ActiveJob | None:
         return self.coordinator.store.jobs.get(job)
@@ -389,6 +399,8 @@ class Scheduler:
         for name in reversed(list(attempt_ids((row and row.retry_of) or job))):
             if latest := self._row_of(name):
                 return latest.status is not JobStatus.RUNNING
+            if name in self.archive.stubs.by_name:
+                return True
             if name in self.sink.by_job:  # Only other nodes guard this attempt.
                 break
         return None
@@ -431,6 +443,10 @@ class Scheduler:
             case OutputsResolved():
                 effects = self.coordinator.on_outputs(event, now)
                 return self._conclude(event, _Side.BOTH, effects, now)
+            case JobsWanted():
+                return self.archive.load(event.jobs)
+            case RowsRead():
+                return self.archive.on_rows(event)
             case RoutesChanged():
                 return self._on_routes_changed(now)
             case BlobStored() if OwnerKind.SHARD in self.holds.owners.get(event.cid, ()):
@@ -450,6 +466,8 @@ class Scheduler:
                 # Persist a change of leadership and the new leader's actions in one commit.
                 effects = persist_first([*effects, *changes])
             effects += self.loads.shared.update(now)
+            if self.coordinator.store.arrivals:
+                effects += self.archive.make_room()
         for index, effect in enumerate(effects):
             if type(effect) is PayloadOffered:
                 effects[index] = self.gaps.outlast(effect, now)
@@ -527,7 +545,8 @@ class Scheduler:
         self.sink.restore(rows)
         results = self.retention.restore(rows, now)
         self.removals.restore(rows, now)
-        effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
+        recent = self.archive.restore(rows)
+        effects = [*results, *replicated, *self.coordinator.restore(recent, now)]
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
     def _on_capacity_changed(
@@ -706,6 +725,8 @@ class Scheduler:
             message = self._in_local_time(source, protocols.JOB.decode(arrived.payload), now)
         except ProtocolError as error:
             return [refusal(source, error)]
+        if type(message) is RemoveJobs and self.archive.lacks(message.jobs):
+            return self.archive.defer(arrived, message.jobs)
         effects = self._on_message(source, message, arrived.behind_ns, now)
         return self._conclude(arrived, _SIDES.get(type(message), _Side.BOTH), effects, now)
 

@@ -41,6 +41,9 @@ from protocols.reservations import (
 from protocols.sketch import Sketch
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
+INQUIRY_ROW = RowKind("restored-job/", packed(tuple[Node_, ...]), RowPolicy.REWRITTEN)
+"""The row that lists nodes to ask about a job. Its first attempt's id follows."""
+
 RESTORED = "restored"
 """The code of a job whose status is "unknown" because its node was restored from a backup."""
 

@@ -334,30 +334,6 @@ def test_same_job_twice_is_refused_and_jobs_are_bounded(
     assert refused == [ReportJob(JobId("k"), "refused", code="book-full")]
 
 
-def test_ended_jobs_are_forgotten_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.coordinator.store.ENDED_MAX", 2)
-    harness = CoordinatorHarness()
-    spec = msgspec.msgpack.encode(JobSpec("n", "command", (ShardSpec(),)))
-    deleted = []
-    for number in range(4):
-        job = JobId(f"k{number}")
-        effects = harness.coordinator.submit(JobSubmitted(job, spec), T0 + number)
-        deleted += [e.key for e in effects if isinstance(e, Persist) and e.value is None]
-        harness.coordinator.cancel(job, T0 + number)
-    assert deleted == ["job/k0", "shard/k0/0", "job/k1", "shard/k1/0"]
-
-
-def test_jobs_of_workers_are_forgotten_before_older_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.coordinator.store.ENDED_MAX", 2)
-    coordinator = CoordinatorHarness().coordinator
-    for number in range(4):
-        spec = JobSpec("n", "command", (ShardSpec(),), piped=number > 0)
-        job = JobId(f"k{number}")
-        coordinator.submit(JobSubmitted(job, msgspec.msgpack.encode(spec)), T0 + number)
-        coordinator.cancel(job, T0 + number)
-    assert sorted(coordinator.names()) == ["k0", "k3"]
-
-
 def test_old_beacons_and_other_kinds_of_work_are_no_candidates() -> None:
     harness = CoordinatorHarness()
     assert [c.node for c in harness.loads.candidates("command", A, T0 + 25 * SECOND)] == [B, C, D]

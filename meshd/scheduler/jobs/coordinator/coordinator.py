@@ -260,7 +260,6 @@ class JobCoordinator:
         """
         if code := self._submit_refusal(event.job):
             return [ReportJob(event.job, "refused", code=code)]
-        effects = self.store.forget_oldest()
         spec = job_specs.decode(event.spec)
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
@@ -269,10 +268,10 @@ class JobCoordinator:
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
         if (bound := self._starts.bind(event.job, row, now)) is None:
-            return [*effects, ReportJob(event.job, "refused", code="unknown-job")]
+            return [ReportJob(event.job, "refused", code="unknown-job")]
         job = self.store.add(event.job, bound, strict_ns=event.strict_ns or 0)
         job.withhold(withheld)
-        return [*effects, *self._start(job, now)]
+        return self._start(job, now)
 
     def retry(self, view: JobView, now: Instant, damaged: Collection[int] = ()) -> list[Effect]:
         """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
@@ -290,21 +289,21 @@ class JobCoordinator:
             return []
         if code := self._submit_refusal(name):
             return [ReportJob(name, "refused", code=code)]
-        effects = self.store.forget_oldest()
         row, shards = attempts.next_attempt(view, self._me, now, damaged)
         if (bound := self._starts.bind(name, row, now)) is None:
-            return [*effects, ReportJob(name, "refused", code="unknown-job")]
+            return [ReportJob(name, "refused", code="unknown-job")]
         job = self.store.add(
             name, replace(bound, ahead_ns=self.store.steady.ahead_ns or None), shards
         )
         mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
         delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
-        effects += [self.store.keep_shard(job, number) for number in delivered]
+        effects = [self.store.keep_shard(job, number) for number in delivered]
         return [*effects, *self._start(job, now)]
 
     def _submit_refusal(self, name: JobId) -> str:
         """Return the code with which a new job of this id is refused, or "" if it may start."""
-        if name in self.store.jobs or self._replicator.is_replicated(name):
+        is_stored = name in self.store.jobs or name in self.store.stubs.by_name
+        if is_stored or self._replicator.is_replicated(name):
             return JOB_EXISTS
         return "book-full" if len(self.store.running) >= JOBS_MAX else ""
 
@@ -688,6 +687,8 @@ class JobCoordinator:
         known = self.store.jobs.get(event.job)
         if known is not None:  # This node led the job before a restart and is resuming it.
             return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
+        if event.job in self.store.stubs.by_name:  # It has ended long ago.
+            return []
         row = job_row_from(event.rows)
         row = replace(row, owner=self._ownership.owner(row.home, row.owner))
         if row.home != self._me:  # The deadline is a date, which a doubtful jump must not reach.
@@ -794,4 +795,5 @@ class JobCoordinator:
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
         self._blobs.release(job)
+        self._replicator.end_search(job.name)
         return [*effects, *self._end_children(job, now)]

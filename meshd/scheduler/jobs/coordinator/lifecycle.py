@@ -25,7 +25,7 @@ class JobState(StrEnum):
     """The end waits for its commit. Holders keep their shards, in case a new leader goes on."""
     ENDED = auto()
     DROPPED = auto()
-    """Another node leads the job, or it has been forgotten."""
+    """Another node leads the job, or it is archived or forgotten."""
 
 
 class JobEvent(StrEnum):

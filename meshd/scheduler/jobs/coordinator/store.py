@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping
 from functools import partial
+from itertools import chain
 
 import msgspec
 
@@ -13,20 +15,19 @@ from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.stubs import JobStubs
 from meshd.scheduler.jobs.identity import IdentityIndex
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     SHARD_ROW,
     JobRow,
+    JobView,
     Phase,
     ShardRow,
     encode_job_row,
 )
 from protocols.appended import shortened
 from protocols.types import Duration, Instant, JobId, NodeId
-
-ENDED_MAX = 1_024
-"""Maximum number of ended jobs kept for status queries. The oldest is evicted first."""
 
 
 class JobStore:
@@ -49,8 +50,16 @@ class JobStore:
         self.service_turns: Container[JobId] = ()
         """The jobs that are turns of services. A turn that leaves its node has failed."""
         self._begun: dict[JobId, ActiveJob] = {}
-        self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
-        """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
+        self._ended: tuple[dict[JobId, int], dict[JobId, int]] = ({}, {})
+        """The ended jobs of executors' workers and all others, in the order of their last use."""
+        self._uses = 0
+        """Number of times that a job has ended or been asked for, which dates those uses."""
+        self.arrivals = 0
+        """Number of jobs that were added since the archive has last made room."""
+        self.needed: Counter[JobId] = Counter()
+        """Number of unfinished jobs that reuse, follow or retry each job, by its identity."""
+        self.stubs = JobStubs()
+        """The ended jobs whose records are only on disk (see `archive`)."""
         self.identities = IdentityIndex()
         self._timers: Timers[JobId] = Timers()
         self._stirred: dict[JobId, None] = {}
@@ -74,8 +83,13 @@ class JobStore:
         self.jobs[name] = job
         self.identities.add(name)
         job.on_clock_jump(self.steady.ahead_ns - (row.ahead_ns or 0))
-        if job.running:
+        self.arrivals += 1
+        if job.has_ended:
+            self.touch(name)
+        else:
             self.running[name] = job
+            for earlier in earlier_jobs(row):
+                self.needed[earlier] += 1
             if row.spec.piped:
                 self.workers[name] = job
             if row.awaits_outputs:
@@ -89,24 +103,37 @@ class JobStore:
 
     def end(self, job: ActiveJob, row: JobRow) -> Persist:
         """Mark a job as ended with its final `row`, and return the effect that persists the row."""
+        self._stop(job)
         job.on_closed(row)
-        self.running.pop(job.name, None)
-        self.workers.pop(job.name, None)
-        self.followers.pop(job.name, None)
-        self._ended_like(job)[job.name] = None
+        self.touch(job.name)
         return self.keep_job(job)
 
     def drop(self, job: ActiveJob) -> list[Effect]:
         """Remove a job from memory, and return the effects that delete its stored rows."""
+        self.unload(job)
+        return [Persist(key, None) for key in record_keys(job.name, len(job.shards))]
+
+    def drop_archived(self, name: JobId) -> list[Effect]:
+        """Remove an archived job's stub, and return the effects that delete its stored rows."""
+        return [Persist(key, None) for key in record_keys(name, self.stubs.pop(name).rows)]
+
+    def unload(self, job: ActiveJob) -> None:
+        """Remove a job from memory, and leave its stored rows alone."""
+        if not job.has_ended:
+            self._stop(job)
         job.apply(JobEvent.DROPPED)
         del self.jobs[job.name]
         self.identities.discard(job.name)
         self._ended_like(job).pop(job.name, None)
+
+    def _stop(self, job: ActiveJob) -> None:
         self.running.pop(job.name, None)
         self.workers.pop(job.name, None)
         self.followers.pop(job.name, None)
-        keys = [shard_key(job.name, index) for index in range(len(job.shards))]
-        return [Persist(key, None) for key in (JOB_ROW.prefix + job.name, *keys)]
+        for earlier in earlier_jobs(job.row):
+            self.needed[earlier] -= 1
+            if not self.needed[earlier]:
+                del self.needed[earlier]
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[ActiveJob]:
         """Rebuild all jobs from the stored rows after a restart, and return them.
@@ -132,25 +159,41 @@ class JobStore:
                 if holder := stored[number].holder:
                     job.claims.hold_back(number, AbsentHolder(holder))
         for job in sorted(self.jobs.values(), key=lambda job: (job.row.ended_at, job.name)):
-            if job.has_ended:
-                self._ended_like(job)[job.name] = None
+            self.touch(job.name)
+        self.arrivals = 0
         return list(self.jobs.values())
 
-    def _ended_like(self, job: ActiveJob) -> dict[JobId, None]:
+    def _ended_like(self, job: ActiveJob) -> dict[JobId, int]:
         workers, others = self._ended
         if job.row.is_restored:  # It waits for its guardians or a retry, and is never evicted.
             return {}
         return workers if job.row.spec.piped else others
 
-    def forget_oldest(self) -> list[Effect]:
-        """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored.
+    @property
+    def ended_count(self) -> int:
+        """Number of ended jobs that may leave memory."""
+        return sum(map(len, self._ended))
+
+    def least_used(self) -> Iterator[ActiveJob]:
+        """Yield the ended jobs in the order in which they should leave memory.
 
         The jobs of executors' workers go before all others: they are many, and have no results.
         """
-        workers, others = self._ended
-        if len(workers) + len(others) < ENDED_MAX:
-            return []
-        return self.drop(self.jobs[next(iter(workers or others))])
+        return (self.jobs[name] for name in chain(*self._ended))
+
+    def touch(self, name: JobId) -> None:
+        """Make a job in memory the most recently used one, if it has ended."""
+        job = self.jobs[name]
+        if job.has_ended:
+            ended = self._ended_like(job)
+            ended.pop(name, None)
+            self._uses += 1
+            ended[name] = self._uses
+
+    def age_of(self, name: JobId) -> int | None:
+        """Return the number of uses of ended jobs since this one's; None if it is not in memory."""
+        job = self.jobs.get(name)
+        return None if job is None else self._uses - self._ended_like(job).get(name, self._uses)
 
     def next_deadline(self) -> Instant | None:
         if self._stirred:
@@ -202,6 +245,24 @@ def _restored(row: ShardRow, is_consumed: bool) -> ShardRow:
 def shard_key(name: JobId, shard: int) -> str:
     """Return the storage key of a shard's row."""
     return f"{SHARD_ROW.prefix}{name}/{shard}"
+
+
+def record_keys(name: JobId, rows: int) -> tuple[str, ...]:
+    """Return the storage key of a job's own row, followed by those of its shards and copies."""
+    return (JOB_ROW.prefix + name, *(shard_key(name, number) for number in range(rows)))
+
+
+def record_writes(view: JobView) -> list[Effect]:
+    """Return the effects that persist all rows of a job that is not in the store."""
+    shards = (msgspec.msgpack.encode(shortened(row)) for row in view.rows)
+    values = (encode_job_row(view.row), *shards)
+    return [*map(Persist, record_keys(view.job, len(view.rows)), values)]
+
+
+def earlier_jobs(row: JobRow) -> list[JobId]:
+    """Return the identities of the jobs that an attempt retries, reuses or follows."""
+    followed = row.spec.outputs_of.job if row.spec.outputs_of else None
+    return [job for job in (row.retry_of, row.spec.reuse, followed) if job]
 
 
 def persist_first(effects: list[Effect]) -> list[Effect]:

@@ -191,6 +191,7 @@ class JobReplicator:
         self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
         self.answer_if_removed = lambda source, message, now: None
         self.was_record_removed: Callable[[JobId], bool] = lambda job: False
+        self.on_evicting: Callable[[JobId], list[Effect]] = lambda job: []
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -313,6 +314,11 @@ class JobReplicator:
         effects += [BlobPushed(cid, node) for node in replica.raft.others for cid in pushed]
         return [*effects, *self._after(job.name, replica, output, now)]
 
+    def end_search(self, job: JobId) -> None:
+        """Stop looking for the first guardians of a job, which would keep all of it in memory."""
+        if self._alone.pop(job, None) is not None:
+            self._attempts.set(job, None)
+
     def propose(self, job: JobId, rows: dict[str, bytes], now: Instant) -> list[Effect]:
         """Propose rows to a job's Raft group. A `RowsCommitted` event follows once they commit."""
         replica = self.replicas[job]
@@ -420,8 +426,7 @@ class JobReplicator:
                 return effects
         if is_new and name in self._alone:
             # This node was restored from a backup that is older than the job's group.
-            del self._alone[name]
-            self._attempts.set(name, None)
+            self.end_search(name)
             self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
 
@@ -757,7 +762,7 @@ class JobReplicator:
         if len(self.replicas) < REPLICATED_JOBS_MAX and ended < ENDED_REPLICAS_MAX:
             return []
         name = self._table.pop_oldest_ended()
-        return [] if name is None else self._forget(name)
+        return [] if name is None else [*self.on_evicting(name), *self._forget(name)]
 
     def _forget(self, name: JobId) -> list[Effect]:
         if name in self.live:

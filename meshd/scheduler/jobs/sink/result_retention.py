@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
@@ -68,16 +68,23 @@ class ResultRetention:
 
     Args:
         sizes: A live view of the size of each stored blob.
+        on_expired: Returns what else must be deleted with the results of a job.
     """
 
     def __init__(
-        self, retention: Retention, sink: Sink, steady: SteadyClock, sizes: Mapping[Cid, int]
+        self,
+        retention: Retention,
+        sink: Sink,
+        steady: SteadyClock,
+        sizes: Mapping[Cid, int],
+        on_expired: Callable[[JobId], list[Effect]],
     ) -> None:
         self._retention = retention
         self.has_limits = bool(retention)
         self._sink = sink
         self._steady = steady
         self._sizes = sizes
+        self._on_expired = on_expired
         self._unsettled = Timers[JobId]()
         """The steady time at which each job with results that may be running is checked again."""
         self._own = _EndedJobs()
@@ -178,4 +185,4 @@ class ResultRetention:
         if len(self._expired) > EXPIRED_MAX:
             effects.append(Persist(EXPIRED_ROW.prefix + self._expired.popitem(last=False)[0], None))
         note = Note("results-expired", {"job": job, "limit": limit})
-        return [*effects, *self._sink.forget_attempts(job), note]
+        return [*effects, *self._sink.forget_attempts(job), *self._on_expired(job), note]

@@ -1,0 +1,217 @@
+"""Ended jobs leave a node's memory, but are remembered and can be loaded, under the simulator."""
+
+from __future__ import annotations
+
+import dataclasses
+import tracemalloc
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from meshd.core import JobCancelled, JobForgotten, JobSubmitted, JobsWanted
+from meshd.core.storage import Retention
+from meshd.scheduler.jobs import archive
+from meshd.scheduler.jobs.coordinator.stubs import JobStubs
+from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.identity import identity_of
+from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.states import JOB_ROW, JobRow, JobStatus
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.types import MINUTE, SECOND, JobId, NodeId
+from sim.world import World
+from tests.scheduler.jobs.ring_worlds import ring
+
+SPEC = JobSpec("small", "onnx", (ShardSpec(command=("x",)),), estimate_s=0.05)
+"""A job of one short shard."""
+
+
+@pytest.fixture(autouse=True)
+def small_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive, "RECENT_JOBS_MAX", 2)
+    monkeypatch.setattr(replicator, "ENDED_REPLICAS_MAX", 3)
+
+
+def run(world: World, id: str = "", at: str = "a", **changes: object) -> JobId:
+    job = world.submit(at, replace(SPEC, **changes), id=id)
+    world.run_for(SECOND)
+    return job
+
+
+def push_out(world: World, at: str = "a", jobs: int = 3) -> None:
+    """Run enough later jobs that the earlier ones leave the node's memory."""
+    for _ in range(jobs):
+        run(world, at=at)
+
+
+def archived(world: World, at: str = "a") -> list[JobId]:
+    return list(world.node(at).scheduler.archive.stubs.by_name)
+
+
+def load(world: World, job: str) -> None:
+    world.inject(world.host("a"), JobsWanted((JobId(job),)))
+    world.run_for(SECOND // 10)
+
+
+def is_stored(world: World, job: JobId, at: str = "a") -> bool:
+    return JOB_ROW.prefix + job in world.host(at).rows
+
+
+def restart(world: World) -> None:
+    world.kill("a")
+    world.start("a")
+    world.run_for(SECOND)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_archived_job_comes_back_whole(restarts: bool) -> None:
+    world = ring("ab")
+    job = run(world, "nightly")
+    before = world.node("a").scheduler.find(job)
+    push_out(world)
+    if restarts:
+        restart(world)
+    scheduler = world.node("a").scheduler
+    assert scheduler.find(job) is None
+    load(world, "nightly")
+    assert scheduler.named(JobId("nightly")) == [before]
+    assert len(scheduler.coordinator.names()) <= 2
+
+
+def test_an_archived_job_leaves_neither_its_auction_nor_its_search_for_guardians() -> None:
+    world = ring("ab")
+    push_out(world, jobs=5)
+    scheduler = world.node("a").scheduler
+    assert scheduler.view().explanations == len(scheduler.view().jobs) == 2
+    assert scheduler.replicator.next_deadline() is None
+
+
+@pytest.mark.parametrize("letter", ["x", "\N{SATELLITE}"])
+def test_a_stub_takes_less_than_a_kibibyte(letter: str) -> None:
+    stubs = JobStubs()
+    count = 350  # The tables have just grown.
+    tracemalloc.start()
+    try:
+        for number in range(count):
+            given = JobId(f"{number:040}")
+            spec = replace(SPEC, name=str(number).ljust(128, letter), shards=SPEC.shards * 1_000)
+            row = JobRow(spec, 2**60 + number, long_id=given, user=f"{number % 9:032}")
+            stubs.add(identity_of(given, NodeId("a"), number), row)
+        parse_id.cache_clear()
+        size, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size / count < 1_024
+
+
+def test_a_full_archive_forgets_anonymous_jobs_first_and_keeps_their_results(monkeypatch) -> None:
+    monkeypatch.setattr(archive, "ARCHIVED_JOBS_MAX", 2)
+    world = ring("ab")
+    named = run(world, "nightly")
+    jobs = [JobId(f"{number:016x}") for number in range(4)]
+    for job in jobs:
+        world.inject(world.host("a"), JobSubmitted(job, msgspec.msgpack.encode(SPEC)))
+        world.run_for(SECOND)
+    assert archived(world) == [named, jobs[1]]
+    assert not is_stored(world, jobs[0])
+    assert world.node("a").scheduler.sink.results_of(jobs[0])
+    assert world.recorder.notes["job-forgotten"] == 1
+
+
+def test_jobs_of_workers_are_forgotten_before_older_jobs() -> None:
+    world = ring("ab")
+    first = run(world)
+    spec = msgspec.msgpack.encode(replace(SPEC, piped=True))
+    for job in map(JobId, ("w1", "w2", "w3")):
+        world.inject(world.host("a"), JobSubmitted(job, spec))
+        world.inject(world.host("a"), JobCancelled(job))
+        world.run_for(SECOND)
+    assert list(world.node("a").scheduler.coordinator.names()) == [first, "w3"]
+    assert not archived(world) and not is_stored(world, JobId("w1"))
+
+
+def test_a_job_is_forgotten_with_its_results_unless_it_has_outputs() -> None:
+    world = ring("ab")
+    host = world.host("a")
+    host.config = dataclasses.replace(host.config, result_retention=Retention(age_ns=10 * SECOND))
+    restart(world)
+    publisher = run(world, publish="tiles")
+    jobs = [run(world) for _ in range(3)]
+    assert archived(world) == [publisher, jobs[0]]
+    world.run_for(15 * SECOND)
+    push_out(world, jobs=2)
+    assert archived(world) == [publisher]
+    assert not any(is_stored(world, job) for job in jobs)
+
+
+def test_a_job_stays_in_memory_while_a_running_one_builds_on_it() -> None:
+    world = ring("ab")
+    first = run(world)
+    second = run(world, reuse=first, shards=(ShardSpec(command=("y",)),), estimate_s=30.0)
+    push_out(world)
+    restart(world)
+    assert archived(world) and first not in archived(world)
+    world.inject(world.host("a"), JobCancelled(second))
+    push_out(world)
+    assert first in archived(world)
+
+
+def test_a_damaged_record_is_reported_and_not_asked_for_again() -> None:
+    world = ring("ab")
+    job = run(world)
+    push_out(world)
+    world.host("a").rows[JOB_ROW.prefix + job] = b"\xc1"
+    load(world, job)
+    assert not world.node("a").scheduler.archive.lacks([job])
+    assert world.recorder.notes["job-forgotten"] == 1
+
+
+@pytest.mark.long
+def test_a_restarted_leader_does_not_take_its_archived_jobs_over() -> None:
+    world = ring("abc")
+    job = run(world)
+    push_out(world, jobs=2)
+    restart(world)
+    scheduler = world.node("a").scheduler
+    assert scheduler.replicator.is_replicated(job) and archived(world) == [job]
+    assert job not in scheduler.coordinator.names()
+
+
+def ended_elsewhere(world: World) -> tuple[JobId, str]:
+    """Run a job of "a" that another guardian takes over and ends, and return it and that node."""
+    on_b = PlacementSpec(nodes=(world.host("b").id,))
+    job = run(world, "nightly", estimate_s=40.0, placement=on_b, sink=world.host("c").id)
+    world.run_for(2 * SECOND)
+    world.kill("a")
+    world.run_for(25 * SECOND)
+    world.start("a")
+    world.run_for(MINUTE)
+    (leader,) = (name for name in "abc" if is_stored(world, job, name))
+    assert leader != "a"
+    return job, leader
+
+
+@pytest.mark.long
+def test_a_home_remembers_a_job_that_another_guardian_has_ended() -> None:
+    world = ring("abc")
+    job, _ = ended_elsewhere(world)
+    scheduler = world.node("a").scheduler
+    before = scheduler.find(job)
+    push_out(world, jobs=5)
+    assert not scheduler.replicator.is_replicated(job)
+    load(world, "nightly")
+    assert before and before.row.status is JobStatus.COMPLETED and scheduler.find(job) == before
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("room", [1, 0])
+def test_a_removal_deletes_the_archived_record_of_another_node(monkeypatch, room: int) -> None:
+    world = ring("abc")
+    job, leader = ended_elsewhere(world)
+    push_out(world, leader, jobs=2)
+    assert archived(world, leader) == [job]
+    monkeypatch.setattr(archive, "DEFERRED_MESSAGES_MAX", room)
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(SECOND)
+    is_awaited = bool(world.node("a").scheduler.removals.awaited(job))
+    assert is_stored(world, job, leader) == is_awaited == (room == 0)
