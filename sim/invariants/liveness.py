@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from meshd.core import RowsRead, Started
+from meshd.core import Started
 from meshd.core.roster import Member
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
@@ -20,12 +20,12 @@ from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
-from meshd.scheduler.jobs.archive import stored_view
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.features import FILES, MODEL
 from protocols.letter import STREAM_PASSED
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
+from sim.engine.archived_jobs import recorded_job
 from sim.engine.host import Host
 from sim.engine.identity import modelled_verifier
 from sim.engine.random_streams import random_stream
@@ -489,11 +489,9 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
 
 def _recorded_jobs(node: Node, host: Host) -> list[JobView]:
     """Return a node's jobs, and check that each archived one can be read from the disk."""
-    archive = node.scheduler.archive
     views = list(node.scheduler.coordinator.view())
-    for name in archive.stubs.by_name:
-        read = RowsRead(tuple((key, host.rows.get(key)) for key in archive.keys_of(name)))
-        view = stored_view(name, read, host.id)
+    for name in node.scheduler.archive.stubs.by_name:
+        view = recorded_job(host, node, name)
         require(view is not None, "a restarted node recovers its state", host.name, name)
         views += [view] if view else []
     return views

@@ -30,6 +30,7 @@ from meshd.daemon.api.auth import Capability
 from meshd.daemon.api.http import parse_json
 from meshd.daemon.api.routes import Handler, Operation
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_archive import await_records, jobs_in
 from meshd.daemon.security import token_issuers
 from meshd.scheduler.jobs.ledger import Submitter
 from protocols.errors import MeshError
@@ -112,6 +113,8 @@ class AccessGuard:
             current_principal.set(
                 replace(principal, rights=principal.rights & set(rule.permissions))
             )
+            if jobs := jobs_in(self._context, arguments):
+                await await_records(self._context, jobs)
             name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
             self.check(rule, name)
             has_token = principal.capability is not None

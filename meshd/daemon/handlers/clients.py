@@ -14,6 +14,7 @@ from meshd.daemon.access.rules import rule_of
 from meshd.daemon.api.schema.jobs import JobSummary, ResultRequest, SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
+from meshd.daemon.handlers.job_archive import await_records
 from meshd.daemon.handlers.job_work import JobWork
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.host.adapters.libp2p.client_requests import ClientIdentity, JoinHandler
@@ -56,6 +57,7 @@ class ClientsApi:
     async def job(self, request: JobRequest, caller: ClientIdentity) -> State | Outputs:
         """Answer a client's request to submit a job, get its status or list its outputs."""
         await self._guard.ready.wait()
+        await await_records(self._context, [JobId(request.job)])
         match request:
             case Submit(job=job, spec=spec):
                 return await self._submit(job, spec, caller)

@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 
 from meshd.daemon.api.schema.jobs import JobSummary, ListJobsRequest
 from meshd.orbits.sky.timescale import parse_time
+from meshd.scheduler.jobs.coordinator.stubs import JobStub
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.errors import InputError
 from protocols.types import Instant
@@ -43,11 +44,23 @@ class JobFilter:
 
     def admits(self, job: JobSummary, submitted_at: Instant) -> bool:
         """Return whether the latest attempt at a job passes all filters."""
-        pattern = self.pattern
-        names = (job.name, job.job)
         return (
-            job.status in self.statuses
-            and (pattern is None or any(fnmatchcase(name, pattern) for name in names))
-            and self.user in (None, job.user, job.user_name)
-            and (self.since is None or submitted_at >= self.since)
+            self._admits_state(job.status, submitted_at)
+            and self._admits_names(job.name, job.job)
+            and self.admits_user(job.user, job.user_name)
         )
+
+    def may_admit(self, stub: JobStub, job: str) -> bool:
+        """Return whether an archived job with this id is worth reading, whoever its user is."""
+        return self._admits_state(stub.status, stub.submitted_at) and (
+            stub.name is None or self._admits_names(stub.name, job)
+        )
+
+    def admits_user(self, user: str | None, user_name: str | None) -> bool:
+        return self.user in (None, user, user_name)
+
+    def _admits_state(self, status: str, submitted_at: Instant) -> bool:
+        return status in self.statuses and (self.since is None or submitted_at >= self.since)
+
+    def _admits_names(self, *names: str) -> bool:
+        return self.pattern is None or any(fnmatchcase(name, self.pattern) for name in names)

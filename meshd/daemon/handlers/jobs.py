@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import secrets
+from bisect import bisect_right
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -43,6 +44,7 @@ from meshd.daemon.api.schema.jobs import (
 )
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import parse_spec, read_spec, reclaim_blobs
+from meshd.daemon.handlers.job_archive import archived_matches, read_archived
 from meshd.daemon.handlers.job_diagnosis import (
     describe_hand_back,
     diagnose_inputs,
@@ -72,6 +74,7 @@ from meshd.scheduler.jobs.attempts import (
 from meshd.scheduler.jobs.coordinator.job_log import LogLine
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.identity import given_id, is_void
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.source_names import input_label, source_name
 from meshd.scheduler.jobs.states import (
     JobRow,
@@ -89,6 +92,9 @@ from protocols.types import MILLISECOND, Instant, JobId, NodeId
 
 LISTED_AT_ONCE = 100
 """Number of jobs that a listing summarizes before it yields to the daemon's other tasks."""
+
+LISTED_MIN = 1_024
+"""Length up to which a listing without a limit is filled with archived jobs."""
 
 POLL_S = 1.0
 """Interval at which a watched job is polled when no notification about it arrives."""
@@ -128,8 +134,31 @@ class JobsApi(JobResults):
                 if other is None or other[2].attempt < attempt_number(view):
                     summary = self._summary(view, waits)
                     latest[first_id(view)] = (-view.row.submitted_at, name, summary)
-        jobs = [job for order, _, job in sorted(latest.values()) if wanted.admits(job, -order)]
-        return jobs[: request.limit]
+        jobs = [each for each in latest.values() if wanted.admits(each[2], -each[0])]
+        times = sorted(-order for order, _, _ in jobs)
+        jobs += await self._archived(wanted, latest, times, request.limit or LISTED_MIN)
+        return [job for _, _, job in sorted(jobs)[: request.limit]]
+
+    async def _archived(
+        self, wanted: JobFilter, known: Container[JobId], times: list[Instant], count: int
+    ) -> list[tuple[Instant, JobId, JobSummary]]:
+        """Return the archived jobs that are among the newest `count` of a listing.
+
+        Args:
+            known: The identities of the jobs in memory.
+            times: The times at which the listed ones among those were submitted, in order.
+        """
+        jobs: list[tuple[Instant, JobId, JobSummary]] = []
+        since = times[-count] if len(times) >= count else 0
+        for name, submitted_at in archived_matches(self._context, wanted, since):
+            newer = len(jobs) + len(times) - bisect_right(times, submitted_at)
+            if newer >= count:
+                break
+            if parse_id(name).first not in known:
+                view = await read_archived(self._context, name)
+                if view and wanted.admits(summary := self._summary(view), submitted_at):
+                    jobs.append((-submitted_at, name, summary))
+        return jobs
 
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""

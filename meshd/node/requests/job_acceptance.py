@@ -117,6 +117,9 @@ def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> Jo
             return view
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")
+    if context.me in scheduler.sink.origins(job).values() and not scheduler.named(job):
+        message = f"the results of an earlier job {job} are still here, but not its record"
+        raise MeshError(JOB_EXISTS, f"{message}; choose another id, or run `meshd job rm {job}`")
     return None
 
 

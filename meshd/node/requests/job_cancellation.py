@@ -11,6 +11,7 @@ from meshd.core.job_requests import (
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_acceptance import ANSWER_S
+from meshd.node.requests.job_archive import load_job
 from meshd.node.requests.job_lookup import find_job
 from meshd.node.requests.job_ownership import operator_refusal
 from meshd.node.requests.procedure import Procedure, WaitUntil
@@ -25,6 +26,7 @@ REPEAT_S = 1.0
 
 def cancel_job(context: RequestContext, request: JobCancellation) -> Procedure[JobStopped]:
     """Cancel a running job, and answer once it has ended for good."""
+    yield from load_job(context, request.job)
     scheduler = context.node.scheduler
     view = find_job(context, request.job)
     name = given_id(view)

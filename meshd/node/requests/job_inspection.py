@@ -10,6 +10,7 @@ from meshd.core.job_requests import (
     JobInspection,
 )
 from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_archive import load_job
 from meshd.node.requests.procedure import Procedure, WaitUntil
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import JobView
@@ -28,6 +29,7 @@ RESUBMIT = "submit it again under a new id"
 
 def inspect_job(context: RequestContext, request: JobInspection) -> Procedure[RequestResult]:
     """Ask an ended job's sink and holders what they keep, and wait for those in contact."""
+    yield from load_job(context, request.job)
     detector = context.node.publications.losses
     yield JobInspected(request.job)
     yield WaitUntil(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_ownership import describe_requester
@@ -10,7 +11,7 @@ from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.states import JobView
-from protocols.errors import InputError, NotFound
+from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import JobId, NodeId
 
 
@@ -55,11 +56,25 @@ def find_results(context: RequestContext, name: str) -> tuple[JobId, JobView | N
     return job, view
 
 
+def whole_id(context: RequestContext, name: str) -> JobId:
+    """Return the id of the archived job that a prefix stands for, or else the name as it is."""
+    scheduler = context.node.scheduler
+    stubs = scheduler.archive.stubs
+    job = JobId(name)
+    store = scheduler.coordinator.store
+    if stubs.by_name and not (job in store.jobs or store.identities.of(job) or stubs.named(job)):
+        with suppress(MeshError):  # The lookup that follows raises it again.
+            return _completed(context, name, ())
+    return job
+
+
 def user_of_job(context: RequestContext, job: JobId) -> str | None:
     """Return the user of the job with this identity, or None for the owner or an unknown job."""
     scheduler = context.node.scheduler
     if view := scheduler.latest_attempt(job):
         return view.row.user
+    if stub := scheduler.archive.stubs.by_name.get(job):
+        return stub.user
     users = {row.user for row in scheduler.sink.rows_of(job)} - {None}
     return users.pop() if len(users) == 1 else None
 
@@ -76,8 +91,9 @@ def visible_id(context: RequestContext, job: str) -> str:
     """Return the id that users see for an identity. It keeps the number of an attempt."""
     scheduler = context.node.scheduler
     led = scheduler.coordinator.store.jobs.get(JobId(job))
-    replica = scheduler.replicator.replicas.get(JobId(job))
-    long_id = led.row.long_id if led else replica and replica.long_id
+    stub = scheduler.archive.stubs.by_name.get(JobId(job))
+    other = stub or scheduler.replicator.replicas.get(JobId(job))
+    long_id = led.row.long_id if led else other and other.long_id
     return long_id + parse_id(job).attempt if long_id else untagged(job)
 
 
@@ -104,11 +120,16 @@ def _completed(context: RequestContext, prefix: str, known: Iterable[JobId]) -> 
     if not context.caller.abbreviates or context.node.scheduler.removals.log.find(JobId(prefix)):
         raise _unknown(context, prefix)
 
-    def id_of(job: JobId) -> JobId:
-        view = context.node.scheduler.find(job)
-        return given_id(view) if view else untagged(parse_id(job).first)
+    stubs = context.node.scheduler.archive.stubs.by_name
 
-    jobs = (job for job in known if prefix and job.startswith(prefix[:STEM_KEPT]))
+    def id_of(job: JobId) -> JobId:
+        if view := context.node.scheduler.find(job):
+            return given_id(view)
+        long_id = stubs[job].long_id if job in stubs else None
+        return long_id or untagged(parse_id(job).first)
+
+    start = prefix[:STEM_KEPT]
+    jobs = {job for job in (*known, *stubs) if prefix and job.startswith(start)}
     ids = {id_of(job) for job in jobs if context.caller.sees(user_of_job(context, job))}
     matches = [job for job in ids if job.startswith(prefix)]
     if len(matches) > 1:

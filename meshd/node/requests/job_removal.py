@@ -15,6 +15,7 @@ from meshd.core.job_requests import (
     JobsDeleted,
 )
 from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_archive import load_job, load_jobs
 from meshd.node.requests.job_following import awaited_refusal, readers_refusal
 from meshd.node.requests.job_inspection import REFRESH_S, inspect_job, lists_have_arrived, referral
 from meshd.node.requests.job_lookup import find_results, user_of_job
@@ -44,6 +45,7 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
     if request.job is None:
         return (yield from _remove_ended(context))
     name = JobId(request.job)
+    yield from load_job(context, name)
     removals = context.node.scheduler.removals
     # Without a job's record, its user is unknown.
     if request.outputs and context.caller.is_owner and removals.unrecorded_outputs(name):
@@ -54,6 +56,7 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
     folder = output_folder(view.job, view.row) if view and request.outputs else ""
     if view and _needs_inspection(context, job, view, folder):
         yield from inspect_job(context, JobInspection(view.job))
+        yield from load_jobs(context, [job])  # It may have been archived during the wait.
     if error := _refusal(context, job, force=request.force):
         raise error
     if not request.outputs:
@@ -112,15 +115,18 @@ def _remove_with_outputs(
 def _remove_ended(context: RequestContext) -> Procedure[JobsDeleted]:
     """Remove each job that the caller sees, and whose removal alone would not be refused."""
     scheduler = context.node.scheduler
+    archived = scheduler.archive.stubs.by_name
     jobs = set()
-    for name in sorted({*scheduler.names(), *scheduler.sink.by_job}):
+    for name in sorted({*scheduler.names(), *scheduler.sink.by_job, *archived}):
         if not scheduler.sink.is_managed(name):
             view = scheduler.find(name)
             jobs.add(first_id(view) if view else parse_id(name).first)
     begun = []
     for job in sorted(jobs):
-        is_covered = context.caller.sees(user_of_job(context, job))
-        if is_covered and not _refusal(context, job, force=False):
+        if not context.caller.sees(user_of_job(context, job)):
+            continue
+        yield from load_jobs(context, [job])
+        if not _refusal(context, job, force=False):
             begun.append((yield from _forget(context, job)))
             yield PAUSE
     return (yield from _confirmed(context, begun))

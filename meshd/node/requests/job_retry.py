@@ -20,6 +20,7 @@ from meshd.node.requests.job_acceptance import (
 from meshd.node.requests.job_admission import (
     check_candidates,
 )
+from meshd.node.requests.job_archive import load_job
 from meshd.node.requests.job_following import check_predecessor
 from meshd.node.requests.job_inspection import RESUBMIT, inspect_job, referral
 from meshd.node.requests.job_lookup import find_job
@@ -44,6 +45,7 @@ from protocols.errors import InputError, MeshError
 
 def retry_job(context: RequestContext, request: JobRetry) -> Procedure[JobAdmitted]:
     """Start the next attempt at a job, and answer once it is accepted."""
+    yield from load_job(context, request.job)
     scheduler = context.node.scheduler
     pins = context.node.blobs.pins
     pinned = [cid for cid in find_job(context, request.job).row.spec.cids if cid in pins]

@@ -6,7 +6,7 @@ import math
 import re
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from meshd.core import JobSubmitted
@@ -32,12 +32,13 @@ from meshd.node.requests.job_admission import (
     release_warnings,
     retirement_warnings,
 )
-from meshd.node.requests.job_lookup import find_job
+from meshd.node.requests.job_archive import load_jobs
+from meshd.node.requests.job_lookup import find_job, whole_id
 from meshd.node.requests.job_start import start_warnings
 from meshd.node.requests.job_waits import JobWaits
 from meshd.node.requests.procedure import Procedure
 from protocols.errors import InputError
-from protocols.jobspec import JobSpec
+from protocols.jobspec import JobSpec, OutputsOf
 from protocols.types import SECOND, JobId
 
 _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
@@ -53,6 +54,7 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     spec = decode_spec(request.spec)
     pins = context.node.blobs.pins
     pinned = [cid for cid in dict.fromkeys(spec.cids) if cid in pins]
+    yield from load_jobs(context, named_jobs(context, name, spec.reuse, spec.outputs_of))
     if name:
         yield from await_decision(context, name, request.strict_s)
     spec = admit(context, spec, name, may_follow=True)
@@ -75,6 +77,18 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     risk = "the job's results stay here, and without other guardians the job ends with it"
     warnings += retirement_warnings(context, risk, deadline)
     return _admitted(context, event.job, warnings, existing=False)
+
+
+def named_jobs(
+    context: RequestContext,
+    job: str | None,
+    reuse: str | UnsetType | None,
+    outputs_of: OutputsOf | UnsetType | None,
+) -> list[JobId]:
+    """Return the whole ids of the jobs that a submission may repeat, reuses or follows."""
+    earlier = (reuse, outputs_of.job if outputs_of else None)
+    ids = [whole_id(context, name) for name in earlier if name]
+    return [JobId(job), *ids] if job else ids
 
 
 def _submission(context: RequestContext, request: JobSubmission, spec: JobSpec) -> JobSubmitted:

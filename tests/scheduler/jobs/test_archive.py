@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import JobCancelled, JobForgotten, JobSubmitted, JobsWanted
+from meshd.core.job_requests import JobDeletion, JobRetry, JobSubmission
 from meshd.core.storage import Retention
 from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.coordinator.stubs import JobStubs
@@ -17,8 +18,9 @@ from meshd.scheduler.jobs.guardian import replicator
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.states import JOB_ROW, JobRow, JobStatus
-from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.jobspec import JobSpec, OutputsOf, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId, NodeId
+from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.world import World
 from tests.scheduler.jobs.ring_worlds import ring
 
@@ -215,3 +217,85 @@ def test_a_removal_deletes_the_archived_record_of_another_node(monkeypatch, room
     world.run_for(SECOND)
     is_awaited = bool(world.node("a").scheduler.removals.awaited(job))
     assert is_stored(world, job, leader) == is_awaited == (room == 0)
+
+
+# --- requests -------------------------------------------------------------------------------------
+
+
+class Answered(RequestWatcher):
+    answer = None
+
+    def on_answer(self, answer) -> None:
+        self.answer = answer
+
+
+def ask(world: World, body):
+    watcher = Answered()
+    world.requests.ask(ClientRequest("a", body, "a request"), watcher)
+    world.run_for(3 * SECOND)
+    return watcher.answer
+
+
+def submit(world: World, id: str, **changes: object):
+    spec = msgspec.msgpack.encode(replace(SPEC, **changes))
+    return ask(world, JobSubmission(id, spec, is_named=True))
+
+
+def test_the_id_of_an_archived_job_does_not_run_again() -> None:
+    world = ring("ab")
+    job = run(world, "nightly")
+    push_out(world)
+    answer = submit(world, "nightly")
+    assert (answer.job, answer.existing) == (job, True)
+    push_out(world)
+    assert submit(world, "nightly", name="other").code == "job-exists"
+
+
+def test_results_without_a_record_keep_their_id_until_they_are_removed(monkeypatch) -> None:
+    monkeypatch.setattr(archive, "ARCHIVED_JOBS_MAX", 0)
+    world = ring("ab")
+    run(world, "nightly")
+    push_out(world)
+    assert "are still here, but not its record" in submit(world, "nightly").message
+    ask(world, JobDeletion("nightly"))
+    assert not submit(world, "nightly").existing
+
+
+@pytest.mark.long
+def test_an_archived_job_can_be_reused_followed_and_removed() -> None:
+    world = ring("ab")
+    job = run(world, "cut", publish="tiles")
+    scheduler = world.node("a").scheduler
+    push_out(world)
+    again = scheduler.find(submit(world, "again", publish="tiles", reuse="cut").job)
+    assert again.row.status is JobStatus.COMPLETED and again.rows[0].reused
+    push_out(world)
+    assert job in archived(world)
+    follower = scheduler.find(submit(world, "next", outputs_of=OutputsOf(JobId("cut"))).job)
+    assert follower.row.status is JobStatus.COMPLETED
+    push_out(world)
+    assert job in archived(world)
+    ask(world, JobDeletion("cut", outputs=True))
+    files = (file.name for name in "ab" for file in world.node(name).files.view())
+    assert not is_stored(world, job) and not any(job in name for name in files)
+
+
+def test_a_retry_follows_the_latest_archived_attempt() -> None:
+    world = ring("ab")
+    job = run(world, "nightly", estimate_s=30.0)
+    attempt = job
+    for number in (2, 3):
+        world.inject(world.host("a"), JobCancelled(attempt))
+        push_out(world, jobs=4)
+        assert attempt in archived(world)
+        attempt = ask(world, JobRetry("night")).job
+        assert attempt == f"{job}~{number}"
+
+
+def test_the_removal_of_all_ended_jobs_empties_the_archive() -> None:
+    world = ring("ab")
+    run(world, sink=world.host("b").id)
+    push_out(world)
+    assert len(ask(world, JobDeletion(None)).jobs) == 4
+    assert not any(key.startswith(JOB_ROW.prefix) for key in world.host("a").rows)
+    assert not archived(world) and not world.node("b").scheduler.sink.rows

@@ -1,0 +1,93 @@
+"""Reads archived jobs for the guard and the handlers, which look at the node's state directly."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from meshd.core import JobsWanted
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_filter import JobFilter
+from meshd.node.requests.job_archive import READ_S
+from meshd.node.requests.job_lookup import whole_id
+from meshd.node.requests.job_submission import named_jobs
+from meshd.scheduler.jobs.archive import stored_view
+from meshd.scheduler.jobs.job_ids import parse_id, untagged
+from meshd.scheduler.jobs.states import JobView
+from protocols.errors import MeshError
+from protocols.jobspec import OutputsOf
+from protocols.types import Instant, JobId
+
+
+class _References(msgspec.Struct):
+    """The keys of a submitted job that name other jobs."""
+
+    reuse: str | None = None
+    outputs_of: OutputsOf | None = None
+
+
+def jobs_in(context: DaemonContext, arguments: Mapping[str, object]) -> list[JobId]:
+    """Return the whole ids of the jobs that the arguments of a handler name."""
+    ids: list[JobId] = []
+    for key, value in arguments.items():
+        if key == "job" and isinstance(value, str):
+            ids.append(whole_id(context, value))
+        elif isinstance(value, SubmitJobRequest):
+            with suppress(msgspec.ValidationError):  # The handler reports it.
+                keys = msgspec.convert(value.spec, _References)
+                ids += named_jobs(context, value.id, keys.reuse, keys.outputs_of)
+    return ids
+
+
+async def await_records(context: DaemonContext, ids: Sequence[JobId]) -> None:
+    """Have the jobs with these whole ids in memory. Unlike a request, this awaits no commit.
+
+    Raises:
+        MeshError: "store-unavailable" if the store does not return a record in time.
+    """
+    archive = context.node.scheduler.archive
+    driver = context.driver
+    wanted = JobsWanted(tuple(ids))
+
+    def is_done() -> bool:
+        return wanted not in driver.unhandled and not archive.is_loading(ids)
+
+    is_ready = archive.is_at_hand(ids)
+    while not is_ready:
+        driver.post(wanted)
+        if not await driver.wait_until(is_done, READ_S):
+            message = f"the record of {ids[0]} cannot be read from the store at present"
+            raise MeshError("store-unavailable", f"{message}; run `meshd doctor`, and try again")
+        is_ready = not archive.lacks(ids)
+
+
+def archived_matches(
+    context: DaemonContext, wanted: JobFilter, since: Instant
+) -> Iterator[tuple[JobId, Instant]]:
+    """Yield the caller's archived jobs from `since` on that may pass a filter, newest first.
+
+    Each is given as its latest attempt, with the time at which that was submitted.
+    """
+    stubs = context.node.scheduler.archive.stubs.by_name
+    recent = [(name, stub) for name, stub in stubs.items() if stub.submitted_at >= since]
+    visible = filter(context.caller.sees, {stub.user for _, stub in recent})
+    users = {user for user in visible if wanted.admits_user(user, context.owners.name_of(user))}
+    own = [(name, stub) for name, stub in recent if stub.user in users]
+    seen: set[JobId] = set()
+    for name, stub in sorted(own, key=lambda each: -each[1].submitted_at):
+        first = parse_id(name).first
+        if first not in seen and wanted.may_admit(stub, stub.long_id or untagged(first)):
+            yield name, stub.submitted_at
+        seen.add(first)
+
+
+async def read_archived(context: DaemonContext, name: JobId) -> JobView | None:
+    """Return an attempt without displacing other jobs from the node's memory, or None if gone."""
+    scheduler = context.node.scheduler
+    if name not in scheduler.archive.stubs.by_name:
+        return scheduler.find(name)
+    read = await context.driver.read_rows(scheduler.archive.keys_of(name))
+    return stored_view(name, read, context.me)
