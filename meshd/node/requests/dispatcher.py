@@ -94,7 +94,8 @@ class RequestDispatcher(DeadlineReporter):
         assert request.id not in self.open, f"two open requests have the id {request.id}"
         if len(self.open) >= OPEN_REQUESTS_MAX:
             message = f"{OPEN_REQUESTS_MAX:,} requests wait at this node already; try again later"
-            return [RequestAnswered(request.id, RequestRefusal("busy", message))]
+            refusal = RequestRefusal.from_error(MeshError("busy", message))
+            return [RequestAnswered(request.id, refusal)]
         kind = type(request.body)
         procedure = jobs.PROCEDURES.get(kind) or operations.PROCEDURES[kind]
         context = CallContext(self._node, self._clock, request.caller, request.facts)

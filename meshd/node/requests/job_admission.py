@@ -253,8 +253,9 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
             reasons.append(f"{context.names.name_of(node)} {reason}")
         elif (able := able + 1) >= copies:
             return
-    message = f"{able or 'none'} of the {able + len(reasons)} nodes that the job allows can run it"
+    message = "no node that the job allows can run it"
     if able:
+        message = f"{able} of the nodes that the job allows can run it"
         message += f", and verify = {spec.verify!r} asks for {copies}"
     raise MeshError("no-candidates", "; ".join([message, *sorted(reasons)[:_MISSING_MAX]]))
 
