@@ -74,7 +74,7 @@ from meshd.scheduler.jobs.attempts import (
 from meshd.scheduler.jobs.coordinator.job_log import LogLine
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.identity import given_id, is_void
-from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.job_ids import parse_id, retry_id
 from meshd.scheduler.jobs.source_names import input_label, source_name
 from meshd.scheduler.jobs.states import (
     JobRow,
@@ -118,6 +118,7 @@ class JobsApi(JobResults):
         led = self._scheduler.coordinator.names()
         replicas = self._scheduler.replicator.replicas
         own = (name for name, each in replicas.items() if each.home in (None, self._context.me))
+        archived = self._scheduler.archive.stubs.by_name
         names = list(dict.fromkeys((*led, *own)))
         latest: dict[JobId, tuple[Instant, JobId, JobSummary]] = {}
         for first in range(0, len(names), LISTED_AT_ONCE):
@@ -129,6 +130,8 @@ class JobsApi(JobResults):
                 if view is None or (name not in led and view.row.home != self._context.me):
                     continue
                 if not is_visible(view.row.user):
+                    continue
+                if retry_id(first_id(view), attempt_number(view) + 1) in archived:
                     continue
                 other = latest.get(first_id(view))
                 if other is None or other[2].attempt < attempt_number(view):

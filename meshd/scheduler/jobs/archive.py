@@ -142,6 +142,7 @@ class JobArchive:
             self.stubs.pop(name)
             if view := stored_view(name, read, self._me):
                 self._store.add(name, view.row, list(view.rows))
+                self._touch_attempts(name)
             else:  # The next start sets its rows aside.
                 effects.append(Note("job-forgotten", {"job": name, "reason": "damaged"}))
         return effects if self._reading else [*self._release(), *effects]
@@ -183,7 +184,7 @@ class JobArchive:
         effects: list[Effect] = []
         for job in list(islice(store.least_used(), surplus)) if surplus > 0 else ():
             if job.name in self._wanted or parse_id(job.name).first in store.needed:
-                store.touch(job.name)
+                self._touch_attempts(job.name)
             elif _can_be_archived(job.name, job.row) and not self._is_spent(job):
                 self._coordinator.broker.forget(job.name, len(job.shards))
                 store.unload(job)
@@ -197,6 +198,12 @@ class JobArchive:
         stubs = self.stubs.by_name
         names = [name for name in attempt_ids(job) if name in stubs and not stubs[name].publishes]
         return [effect for name in names for effect in self._store.drop_archived(name)]
+
+    def _touch_attempts(self, name: JobId) -> None:
+        """Mark all attempts at a job as used in their order, so that the latest leaves last."""
+        for attempt in attempt_ids(parse_id(name).first):
+            if attempt in self._store.jobs:
+                self._store.touch(attempt)
 
     def _is_spent(self, job: ActiveJob) -> bool:
         """Return whether all that a job has made were results here, which have been deleted."""

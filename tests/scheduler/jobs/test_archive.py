@@ -292,6 +292,19 @@ def test_a_retry_follows_the_latest_archived_attempt() -> None:
         assert attempt == f"{job}~{number}"
 
 
+def test_an_earlier_attempt_never_stands_in_for_an_archived_one() -> None:
+    world = ring("ab")
+    job = run(world, "nightly", estimate_s=30.0)
+    world.inject(world.host("a"), JobCancelled(job))
+    second = ask(world, JobRetry("nightly")).job
+    world.inject(world.host("a"), JobCancelled(second))
+    run(world)
+    assert archived(world) == [job]
+    load(world, "nightly")
+    run(world)
+    assert world.node("a").scheduler.latest_attempt(job).job == second
+
+
 def test_the_removal_of_all_ended_jobs_empties_the_archive() -> None:
     world = ring("ab")
     run(world, sink=world.host("b").id)
