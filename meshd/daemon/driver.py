@@ -224,8 +224,6 @@ class Driver:
         self._progress = trio.lowlevel.ParkingLot()
         """Tasks in `wait_until`, which are woken after events are handled or rows committed."""
         self._uncommitted: list[list[Effect]] = []
-        self._committing: list[list[Effect]] = []
-        """The entries of `_uncommitted` that the present commit has taken."""
         self._commits_begun = self._commits_done = 0
         self._to_commit = trio.Event()
         self._disk_queue: list[DiskEffect] = []
@@ -553,12 +551,11 @@ class Driver:
     async def _commit_waiting(self, commit: Callable[[list[Row]], Awaitable[None]]) -> None:
         """Write all pending rows as one group commit, then perform the effects deferred to it."""
         size = self._uncommitted_bytes
-        waiting = self._committing = self._uncommitted
-        self._uncommitted = []
+        waiting = self._uncommitted.copy()  # `read_rows` needs them until they are on disk.
         self._to_commit = trio.Event()
         commits = [split_commit(effects) for effects in waiting]
         await commit([row for rows, _ in commits for row in rows])
-        self._committing = []
+        del self._uncommitted[: len(waiting)]
         self._uncommitted_bytes -= size
         self._announce_room()
         for _, behind in commits:
@@ -572,8 +569,7 @@ class Driver:
         Raises:
             MeshError: As `StorePort.read` does.
         """
-        pending = (*self._committing, *self._uncommitted)
-        written = dict(row for effects in pending for row in split_commit(effects)[0])
+        written = dict(row for effects in self._uncommitted for row in split_commit(effects)[0])
         stored = await self.ports.store.read(keys)
         return RowsRead(tuple((key, written.get(key, stored.get(key))) for key in keys))
 

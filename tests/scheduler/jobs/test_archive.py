@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshd.core import JobCancelled, JobForgotten, JobSubmitted, JobsWanted
 from meshd.core.job_requests import JobDeletion, JobRetry, JobSubmission
 from meshd.core.storage import Retention
+from meshd.node.restore import declare_restored
 from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.coordinator.stubs import JobStubs
 from meshd.scheduler.jobs.guardian import replicator
@@ -78,6 +79,21 @@ def test_an_archived_job_comes_back_whole(restarts: bool) -> None:
     load(world, "nightly")
     assert scheduler.named(JobId("nightly")) == [before]
     assert len(scheduler.coordinator.names()) <= 2
+
+
+def test_a_restored_node_has_its_archive_and_inquires_about_the_jobs_that_can_be_retried() -> None:
+    world = ring("ab")
+    completed = run(world)
+    cancelled = run(world, estimate_s=30.0)
+    host = world.host("a")
+    world.inject(host, JobCancelled(cancelled))
+    push_out(world)
+    assert archived(world)[:2] == [completed, cancelled]
+    world.kill("a")
+    host.disk.apply(list(declare_restored(host.rows, world.now, host.id).changes.items()))
+    world.start("a")
+    world.run_for(SECOND)
+    assert completed in archived(world) and world.node("a").scheduler.find(cancelled)
 
 
 def test_an_archived_job_leaves_neither_its_auction_nor_its_search_for_guardians() -> None:

@@ -156,10 +156,8 @@ class JobCoordinator:
             me, router, self.store, self.deliveries, replicator, is_revoked
         )
         constraints = PlacementConstraints(router)
-        transfer_costs = TransferCosts(context)
-        self.broker = ResourceBroker(
-            me, loads, constraints, transfer_costs, rng, context.pace, rule
-        )
+        costs = TransferCosts(context)
+        self.broker = ResourceBroker(me, loads, constraints, costs, rng, context.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
