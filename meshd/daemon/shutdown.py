@@ -6,22 +6,25 @@ then carry on at once instead of waiting for a timeout.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 
-from meshd.core import DrainChanged, Draining, Leaving
+from meshd.core import Leaving
+from meshd.core.answers import RequestResult
+from meshd.core.operator_requests import (
+    DrainEnded,
+    EndDrain,
+    StartDrain,
+)
 from meshd.daemon.api.schema import DrainAnswer, RestartAnswer, StopAnswer, UndrainAnswer
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.restart import Restarter
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.node.requests.drains import DRAIN_S, is_busy
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import SECOND, NodeId
-
-DRAIN_S = 10.0
-"""Maximum real time that a drain waits for running shards, result transfers, packets in flight
-and the handover of model replicas.
-"""
 
 GOODBYE_S = 0.3
 """Time allowed for a stopping daemon's last announcements to be sent.
@@ -90,14 +93,14 @@ class Shutdown:
             The numbers of shards, packets, model replicas and outputs that this node still holds.
         """
         node = self._node
-        until = self._clock.now() + round(DRAIN_S * SECOND * self._clock.speed)
-        with trio.move_on_after(DRAIN_S):  # bounds the wait even if the disk hangs
-            self._driver.post(DrainChanged(drained=True))
-            await self._driver.submit(Draining(until))
-            await self._driver.wait_until(lambda: not (node.is_drained and self._is_busy()))
-        if node.is_drained:  # Another client may have undrained the node meanwhile.
-            with trio.move_on_after(GOODBYE_S):
-                await self._driver.submit(Draining(0))
+        ends_at = trio.current_time() + DRAIN_S
+        request = StartDrain(round(DRAIN_S * SECOND * self._clock.speed))
+        with trio.move_on_at(ends_at + GOODBYE_S):  # bounds the wait even if the disk hangs
+            await self._context.ask(request, RequestResult)
+        if self._replica_controllers():  # Models are served outside the node.
+            with trio.move_on_at(ends_at):
+                await self._driver.wait_until(lambda: not (node.is_drained and self._is_busy()))
+        if node.is_drained:
             with trio.move_on_after(STOP_GRACE_S):
                 await self._driver.wait_until(lambda: not node.scheduler.runner.schedule.stopping)
         held = [shard for _, shard in node.scheduler.runner.view()]
@@ -116,33 +119,21 @@ class Shutdown:
         """
         if self.is_stopping:
             raise MeshError("draining", "the daemon is stopping; it accepts work after its start")
-        was_drained = self._node.is_drained
-        await self._driver.submit(DrainChanged(drained=False))
-        # Beacons are rate-limited, and a job that is submitted before the next would find no slot.
-        await self._driver.wait_until(self._has_announced_slots, DRAIN_S)
-        return UndrainAnswer(was_drained)
-
-    def _has_announced_slots(self) -> bool:
-        scheduler = self._node.scheduler
-        beacon, _ = scheduler.loads.view(self._clock.now())[self._context.me]
-        return beacon.slots == scheduler.runner.policy.slots
+        ended = await self._context.ask(EndDrain(), DrainEnded)
+        return UndrainAnswer(ended.was_drained)
 
     async def leave(self) -> None:
         """Drain, then announce the departure so that other nodes do not take it for a crash."""
         self.is_stopping = True
-        await self.drain()
+        with suppress(MeshError):  # A node that refuses the drain must stop all the same.
+            await self.drain()
         self._driver.post(Leaving())
         if self._node.neighbours.view():
             await trio.sleep(GOODBYE_S)
 
     def _is_busy(self) -> bool:
         """Return whether a drain should keep waiting for a shard, a packet or a model replica."""
-        states = (run.state for _, run in self._node.scheduler.runner.view())
-        return (
-            any(custody.sent_to is not None for custody in self._node.forwarder.view())
-            or any(state in (RunState.RUNNING, RunState.DONE) for state in states)
-            or self._can_move_replicas()
-        )
+        return is_busy(self._node) or self._can_move_replicas()
 
     def _replica_controllers(self) -> list[NodeId]:
         """Return the controller of each model replica that is loaded on this node."""

@@ -13,7 +13,7 @@ from protocols.record import Record
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.requests import Answer, ClientRequest
 from sim.outcomes.samples import NodeSnapshot
-from sim.scenario.actions import Disturb, Publish, Standing, Submit
+from sim.scenario.actions import Disturb, Publish, Submit
 
 A = TypeVar("A")
 
@@ -121,10 +121,10 @@ class AwaitAnswer(Command[Answer], frozen=True):
     number: int
 
 
-class StoreAndRequest(Command[bool], frozen=True):
-    """Publishes a file or starts a standing job. A daemon that is down or full replies False."""
+class PublishFile(Command[bool], frozen=True):
+    """Publishes a file. A daemon that is down or full replies False."""
 
-    action: Publish | Standing
+    action: Publish
 
 
 class KillDaemon(Command[tuple[PacketId, ...]], frozen=True):
@@ -144,14 +144,6 @@ class SetPartitions(Command[None], frozen=True):
     """Daemons that are each cut off from all other daemons."""
     cuts: tuple[tuple[str, str], ...] = ()
     """Pairs of daemons between which no traffic passes."""
-
-
-class AnnounceOutage(Command[None], frozen=True):
-    """Tells the daemon `name`, unless it is down, to announce an outage of its own."""
-
-    name: str
-    warning: str
-    lasting: str
 
 
 class SetPaused(Command[None], frozen=True):
@@ -200,7 +192,7 @@ class GetJobs(Command[tuple[JobView | None, ...]], frozen=True):
 
 
 class GetCounters(Command[dict[str, float]], frozen=True):
-    """Requests the group's totals of events handled and connections made since the start."""
+    """Requests the group's totals of events, connections and turns of services."""
 
 
 class GetPowerTotals(Command[list[PowerTotals]], frozen=True):
@@ -218,10 +210,9 @@ AnyCommand: TypeAlias = (
     | UploadBlob
     | PostRequest
     | AwaitAnswer
-    | StoreAndRequest
+    | PublishFile
     | KillDaemon
     | SetPartitions
-    | AnnounceOutage
     | SetPaused
     | SetClockSkew
     | SetImpairment

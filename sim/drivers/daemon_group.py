@@ -22,7 +22,6 @@ from meshd.core import (
     StandingLinkRequested,
 )
 from meshd.core.answers import RequestRefusal
-from meshd.daemon.api.schema.outages import OutageRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import reclaim_blobs
@@ -37,7 +36,6 @@ from protocols.record import Record
 from protocols.types import SECOND, Cid, Duration, Instant, PacketId
 from sim.drivers.commands import (
     A,
-    AnnounceOutage,
     AwaitAnswer,
     Command,
     GetCounters,
@@ -50,6 +48,7 @@ from sim.drivers.commands import (
     KillDaemon,
     LoadRecords,
     PostRequest,
+    PublishFile,
     SendLetter,
     SendPacket,
     SendReply,
@@ -59,7 +58,6 @@ from sim.drivers.commands import (
     SetPaused,
     StartClock,
     StartDaemons,
-    StoreAndRequest,
     SubmitJob,
     UploadBlob,
 )
@@ -70,12 +68,11 @@ from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
-from sim.scenario.actions import Publish
 from sim.scenario.craft import craft_of
 from sim.scenario.hardware import Storage, computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-from sim.scenario.workload import stored_job, stored_request
+from sim.scenario.workload import stored_file, stored_job
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
@@ -124,7 +121,7 @@ class LocalDaemonGroup:
             SendPacket: self._send_packet,
             SendLetter: self._send_letter,
             SubmitJob: self._submit_job,
-            StoreAndRequest: self._store_and_request,
+            PublishFile: self._publish_file,
             UploadBlob: lambda command: _store(self._running(command.name), command.data),
             KillDaemon: self._kill,
             SetPartitions: environment.set_partitions,
@@ -149,8 +146,6 @@ class LocalDaemonGroup:
             answer = tuple([await self._start_daemon(name) for name in command.names])
         elif isinstance(command, StartClock):
             await self._start_clock(command)
-        elif isinstance(command, AnnounceOutage):
-            await self._announce_outage(command)
         elif isinstance(command, PostRequest):
             answer = await self.fleet.nursery.start(self._request, command)
         elif isinstance(command, AwaitAnswer):
@@ -255,12 +250,6 @@ class LocalDaemonGroup:
             if daemon is not None:
                 daemon.driver.post(RecordsLoaded(records))
 
-    async def _announce_outage(self, command: AnnounceOutage) -> None:
-        daemon = self._daemon(command.name)
-        if daemon is not None:
-            request = OutageRequest(daemon.context.me, f"+{command.warning}", command.lasting)
-            await daemon.api.outages.add(request)
-
     def _keep_link(self, command: KeepLink) -> None:
         daemon = self._daemon(command.name)
         if daemon is not None:
@@ -321,7 +310,7 @@ class LocalDaemonGroup:
                 posted.answer = RequestRefusal.from_error(error)
         posted.ended.set()
 
-    def _store_and_request(self, command: StoreAndRequest) -> bool:
+    def _publish_file(self, command: PublishFile) -> bool:
         daemon = self._daemon(command.action.source)
         if daemon is None:
             return False
@@ -329,10 +318,10 @@ class LocalDaemonGroup:
         store = partial(_store, daemon)
         action = command.action
         refusal = daemon.node.files.refusal
-        if isinstance(action, Publish) and refusal(action.name, action.size_bytes) == "files-full":
+        if refusal(action.name, action.size_bytes) == "files-full":
             return False
         try:
-            event = stored_request(seed, action, store, self._ids.__getitem__, self.now)
+            event = stored_file(seed, action, store, self.now)
         except MeshError as error:
             if error.code not in ("store-full", "disk-full", "blob-too-large"):
                 raise
@@ -356,7 +345,12 @@ class LocalDaemonGroup:
 
     def _counters(self, command: GetCounters) -> dict[str, float]:
         living = sum(daemon.driver.handled for daemon in self.fleet.daemons.values())
-        return {"events": self._handled + living, "connections": self._environment.connections}
+        nodes = (daemon.node for daemon in self.fleet.daemons.values())
+        return {
+            "events": self._handled + living,
+            "connections": self._environment.connections,
+            "service_turns": sum(each.row.turn for node in nodes for each in node.services.view()),
+        }
 
     def _power_totals(self, command: GetPowerTotals) -> list[PowerTotals]:
         return self._power.totals((each.node for each in self.fleet.daemons.values()), self.now)

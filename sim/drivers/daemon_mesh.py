@@ -22,7 +22,6 @@ from protocols.packet_labels import PacketLabel
 from protocols.types import Instant, JobId, NodeId, PacketId
 from sim.drivers.commands import (
     A,
-    AnnounceOutage,
     Command,
     DaemonGroup,
     GetCounters,
@@ -34,6 +33,7 @@ from sim.drivers.commands import (
     KeepLink,
     KillDaemon,
     LoadRecords,
+    PublishFile,
     SendLetter,
     SendPacket,
     SetClockSkew,
@@ -41,9 +41,9 @@ from sim.drivers.commands import (
     SetPartitions,
     SetPaused,
     StartDaemons,
-    StoreAndRequest,
     SubmitJob,
 )
+from sim.drivers.daemon_operator import DaemonOperator
 from sim.drivers.daemon_requests import DaemonRequests
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
@@ -53,7 +53,6 @@ from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import Census, NodeSnapshot, SampleLog, census_of, planned_pairs
 from sim.scenario.actions import (
     Action,
-    Announce,
     Calm,
     Cut,
     Disturb,
@@ -73,7 +72,6 @@ from sim.scenario.actions import (
     Resume,
     Send,
     Skew,
-    Standing,
     Start,
     Submit,
 )
@@ -114,21 +112,19 @@ class DaemonMesh(ABC):
         """The names of all daemons that have been started at least once, as an ordered set."""
         self._log = SampleLog(scenario.start)
         self._partitions = SetPartitions()
+        self._operator = DaemonOperator(self, self.requests, self._id.__getitem__)
         self._table: dict[type, Callable[[Any], Coroutine[Any, Any, str | None]]] = {
             Send: self._send,
             Ping: self._send,
             Post: self._post,
             Submit: self._submit,
-            Publish: self._store_and_request,
-            Standing: self._store_and_request,
+            Publish: self._publish_file,
+            **self._operator.table,
             Start: lambda action: self._start_and_connect(as_names(action.nodes)),
             Kill: self._kill,
             Restart: self._restart,
             Partition: lambda action: self._partition(names=as_names(action.nodes)),
             Outage: lambda action: self._outage(as_names(action.nodes), out=True),
-            Announce: lambda action: self._each(
-                action, lambda name: AnnounceOutage(name, action.warning, action.lasting)
-            ),
             Restore: lambda action: self._outage(as_names(action.nodes), out=False),
             Cut: lambda action: self._cut(action.between, cut=True),
             Mend: lambda action: self._cut(action.between, cut=False),
@@ -206,6 +202,9 @@ class DaemonMesh(ABC):
         recorder = self.recorder
         packets = packets_so_far(recorder, await self._held())
         counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
+        counters = {what: sum(counts[what] for counts in counted) for what in counted[0]}
+        if not self._operator.has_services:
+            del counters["service_turns"]
         power = await self._execute_all([(host, GetPowerTotals()) for host in self.groups])
         views = await self._jobs()
         return Outcome(
@@ -223,7 +222,7 @@ class DaemonMesh(ABC):
             ),
             samples=tuple(self._log.samples),
             counters={
-                **{what: sum(counts[what] for counts in counted) for what in counted[0]},
+                **counters,
                 **power_counters([totals for group in power for totals in group]),
                 "packets_repeated": recorder.repeated,
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
@@ -348,8 +347,8 @@ class DaemonMesh(ABC):
             log.refusal = (log.at, "source-down")
         return job
 
-    async def _store_and_request(self, action: Publish | Standing) -> str:
-        is_taken = await self._group_of(action.source).execute(StoreAndRequest(action))
+    async def _publish_file(self, action: Publish) -> str:
+        is_taken = await self._group_of(action.source).execute(PublishFile(action))
         return action.name if is_taken else ""
 
     # --- faults ---------------------------------------------------------------------------------
@@ -388,6 +387,7 @@ class DaemonMesh(ABC):
             ):
                 await self._group_of(name).execute(command)
         await self._restart(Restart(nodes=tuple(self._ever_started)))
+        await self._operator.recover()
 
     # --- groups ---------------------------------------------------------------------------------
 

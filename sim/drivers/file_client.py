@@ -6,17 +6,21 @@ from functools import partial
 
 from msgspec import msgpack
 
-from meshd.core import FilePublished
+from meshd.core import Event, StandingJobWanted
+from meshd.core.answers import RequestRefusal
 from meshd.core.files import FileExpected
 from meshd.core.health import ProblemOccurred
 from protocols.jobspec import JobSpec
 from protocols.types import Cid
+from sim.drivers.operator_requests import post_requests
 from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_file_output
+from sim.engine.requests import Answer, RequestWatcher
 from sim.outcomes.outcome import Arrival
 from sim.scenario.actions import Publish, Standing
-from sim.scenario.workload import stored_request
+from sim.scenario.node_selection import as_names
+from sim.scenario.workload import stored_file
 from sim.world import World
 
 
@@ -31,40 +35,40 @@ class FileClient:
         """The versions of the program of each standing job, oldest first."""
 
     def perform(self, action: Publish | Standing) -> str:
-        """Return the action's name, or "" if its node is down or has no room."""
+        """Return the action's name, or "" if its node is down or refuses it."""
         world = self._world
         host = world.host(action.source)
         world.run_until(world.now)  # The node may be due to start at this instant.
+        if isinstance(action, Standing):
+            return self._start_standing(host, action)
         if host.node is None or host.blobs.full:
             return ""
-        if isinstance(action, Publish):
-            files = host.node.files
-            if files.refusal(action.name, action.size_bytes) == "files-full":
-                return self._refuse(host, action, "files-full")
-            if files.displaces(action.name, action.size_bytes):
-                world.inject(host, FileExpected(action.name, action.size_bytes))
-                world.run_until(world.now)
-        store = partial(world.store, host.name)
+        files = host.node.files
+        if files.refusal(action.name, action.size_bytes) == "files-full":
+            return self._refuse(host, action, "files-full")
+        if files.displaces(action.name, action.size_bytes):
+            world.inject(host, FileExpected(action.name, action.size_bytes))
+            world.run_until(world.now)
         try:
-            event = stored_request(world.seed, action, store, lambda n: world.host(n).id, world.now)
+            event = stored_file(world.seed, action, partial(world.store, host.name), world.now)
         except NoRoomError as error:
             return self._refuse(host, action, error.code)
-        if isinstance(event, FilePublished):
-            content = event.cid, isinstance(action, Publish) and action.urgent
-            self._contents.setdefault((host.name, event.name), []).append(content)
-        else:
-            world.introduce(host, event.nodes)
-            versions = self._programs.setdefault(event.name, [])
-            if not versions or (isinstance(action, Standing) and action.replace):
-                versions.append(msgpack.decode(event.spec, type=JobSpec))
+        self._contents.setdefault((host.name, event.name), []).append((event.cid, action.urgent))
         world.inject(host, event)
         world.run_until(world.now)  # A crash at this instant must not undo what was acknowledged.
         return action.name
 
-    def _refuse(self, host: Host, action: Publish | Standing, code: str) -> str:
+    def _start_standing(self, host: Host, action: Standing) -> str:
+        world = self._world
+        world.introduce(host, [world.host(name).id for name in as_names(action.on)])
+        watcher = _StandingWatcher(self._programs.setdefault(action.name, []))
+        post_requests(world, action, watcher)
+        world.run_until(world.now)
+        return "" if watcher.is_refused else action.name
+
+    def _refuse(self, host: Host, action: Publish, code: str) -> str:
         """Let a node report a refused file to the ground, as a daemon does."""
-        if isinstance(action, Publish):
-            self._world.inject(host, ProblemOccurred("file-refused", f"{action.name}: {code}"))
+        self._world.inject(host, ProblemOccurred("file-refused", f"{action.name}: {code}"))
         return ""
 
     def is_right(self, result: Arrival) -> bool:
@@ -90,3 +94,18 @@ class FileClient:
             )
             for cid, is_urgent in self._contents.get((result.source, result.file), ())
         )
+
+
+class _StandingWatcher(RequestWatcher):
+    """Adds a standing job's program to its versions if the node takes it."""
+
+    def __init__(self, versions: list[JobSpec]) -> None:
+        self._versions = versions
+        self.is_refused = False
+
+    def on_performed(self, host: Host, event: Event) -> None:
+        if isinstance(event, StandingJobWanted) and (event.replaces or not self._versions):
+            self._versions.append(msgpack.decode(event.spec, type=JobSpec))
+
+    def on_answer(self, answer: Answer) -> None:
+        self.is_refused = isinstance(answer, RequestRefusal)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from meshd.core import BootstrapAddressChanged, DrainChanged, Draining, RecordsLoaded
+from meshd.core import BootstrapAddressChanged, RecordsLoaded
 from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
     KnownRevocations,
@@ -15,16 +15,14 @@ from meshd.core.trust.revoked_certificates import (
 from meshd.orbits.sky import parse_duration
 from protocols.certificate import CertificateRevocation, decode_certificate
 from protocols.record import Record, Statement, sign
-from protocols.types import HOUR, SECOND, Instant, NodeId
+from protocols.types import HOUR, NodeId
+from sim.drivers.operator_requests import post_requests
 from sim.engine.host import Host
 from sim.engine.identity import signer_of
 from sim.scenario.actions import Bootstrap, Drain, Renew, Revoke, Undrain
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.world import World
-
-DRAIN_NS = 10 * SECOND
-"""Time for which a draining node keeps its running shards, as in `meshd/daemon/shutdown.py`."""
 
 REVOCATIONS_TTL_NS = 24_000 * HOUR
 """Lifetime of a simulated list of revoked certificates, which no simulation reaches."""
@@ -38,8 +36,7 @@ class MeshOperator:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._drained: dict[str, Instant] = {}
-        """The time at which each drained node's drain began, by node name."""
+        self._drained: set[str] = set()
         self._revoked: dict[NodeId, list[CertificateRevocation]] = {}
         """The certificates that each certificate authority has revoked, by its id."""
         self._sequence = 0
@@ -55,7 +52,7 @@ class MeshOperator:
 
     def recover(self) -> None:
         """End all drains, and publish the revocations again in case a fault has lost them."""
-        self._undrain(Undrain(nodes=tuple(self._drained)))
+        self._undrain(Undrain(nodes=tuple(sorted(self._drained))))
         if self._revoked:
             self._world.call_after(0, self._publish)
 
@@ -67,23 +64,12 @@ class MeshOperator:
                 world.inject(host, BootstrapAddressChanged(seed.id, address))
 
     def _drain(self, action: Drain) -> None:
-        world = self._world
-        for name in as_names(action.nodes):
-            host = world.host(name)
-            self._drained[name] = world.now
-            world.inject(host, DrainChanged(drained=True))
-            world.inject(host, Draining(world.now + DRAIN_NS))
-            world.call_after(DRAIN_NS, self._hand_back, host, world.now)
-
-    def _hand_back(self, host: Host, began_at: Instant) -> None:
-        """Make a node that is still drained return the shards that have not finished."""
-        if self._drained.get(host.name) == began_at and host.node and host.node.is_drained:
-            self._world.deliver(host, Draining(0))
+        self._drained.update(as_names(action.nodes))
+        post_requests(self._world, action)
 
     def _undrain(self, action: Undrain) -> None:
-        for name in as_names(action.nodes):
-            self._drained.pop(name, None)
-            self._world.inject(self._world.host(name), DrainChanged(drained=False))
+        self._drained.difference_update(as_names(action.nodes))
+        post_requests(self._world, action)
 
     def _renew(self, action: Renew) -> None:
         world = self._world

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
 
-from meshd.core import ServiceWanted
-from meshd.orbits.sky import parse_duration
+from meshd.core.operator_requests import StartService
 from protocols.jobspec import JobSpec
-from protocols.outage import PlannedOutage
+from protocols.types import SECOND, Duration
+from sim.drivers.operator_requests import post_requests
 from sim.engine.repeated_bytes import Content
-from sim.faults.announcements import announce_outage
+from sim.engine.requests import ClientRequest
 from sim.scenario.actions import (
     Announce,
     Serve,
 )
 from sim.scenario.node_selection import as_names
-from sim.scenario.workload import modelled_service_turn
 from sim.world import World
 
 
@@ -31,7 +31,7 @@ class ServiceClient:
         """Names of the nodes at which `serve` actions have started services."""
         self.table: dict[type, Callable[[Any], str | None]] = {
             Serve: self._serve,
-            Announce: self._announce,
+            Announce: partial(post_requests, world),
         }
         """The handler of each action type that the client can perform."""
 
@@ -40,32 +40,33 @@ class ServiceClient:
         return {"service_turns": self._service_turns()} if self._service_nodes else {}
 
     def _serve(self, action: Serve) -> None:
-        turn, program = modelled_service_turn(self._world.seed, action)
-        rhythm = (parse_duration(action.every), action.turns)
-        start_service(self._world, action.source, action.name, turn, program, *rhythm)
+        world = self._world
+        nodes = (world.host(name).id for name in as_names(action.on or ()))
+        world.introduce(world.host(action.source), nodes)
+        post_requests(world, action)
         self._service_nodes.add(action.source)
 
     def _service_turns(self) -> int:
         nodes = (self._world.hosts[name].node for name in self._service_nodes)
         return sum(service.row.turn for node in nodes if node for service in node.services.view())
 
-    def _announce(self, action: Announce) -> None:
-        begin = self._world.now + parse_duration(action.warning)
-        outage = PlannedOutage(begin, begin + parse_duration(action.lasting))
-        for name in as_names(action.nodes):
-            self._world.schedule(self._world.now, announce_outage, (self._world, name, outage))
-
 
 def start_service(
-    world: World, name: str, service: str, turn: JobSpec, program: Content, *rhythm: int
+    world: World,
+    name: str,
+    service: str,
+    turn: JobSpec,
+    program: Content,
+    every_ns: Duration,
+    turns: int = 0,
 ) -> None:
-    """Store a service's program on the named node, and make that node manage the service.
+    """Store a service's program on the named node, and ask that node to manage the service.
 
     Args:
         service: Name of the service.
         turn: The job spec that each turn of the service runs.
-        rhythm: The interval between turns in nanoseconds, then optionally the number of turns.
+        turns: The number of turns, or 0 for a service that does not end.
     """
-    host = world.hosts[name]
     world.store(name, program)
-    world.inject(host, ServiceWanted(service, msgspec.msgpack.encode(turn), *rhythm))
+    body = StartService(service, msgspec.msgpack.encode(turn), every_ns / SECOND, turns)
+    world.requests.ask(ClientRequest(name, body, f"`serve` of {service}"))

@@ -9,6 +9,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from meshd.core import (
+    Event,
     FileRemoved,
     JobSubmitted,
     LetterPosted,
@@ -195,10 +196,10 @@ class DataKeeping(Invariant):
         match step.event:
             case Started(rows=rows):
                 _restore(host, held, dict(rows))
-            case JobSubmitted(job=job, strict_ns=strict_ns) if not strict_ns:
-                self._user_jobs.add(job)
             case LetterPosted(letter=letter, lifetime_ns=lifetime_ns):
                 held.lifetimes[LETTER_ROW.prefix + letter] = lifetime_ns
+        submitted = (each for each in _orders(host, step) if type(each) is JobSubmitted)
+        self._user_jobs.update(each.job for each in submitted if not each.strict_ns)
         held.note_processed(host, step)
         kept = [r for r in step.effects if type(r) is Persist and r.key.startswith(KEPT_ROWS)]
         results = {row.key: row.value for row in kept if row.key.startswith(RESULT_ROWS)}
@@ -239,11 +240,12 @@ class DataKeeping(Invariant):
             reasons = (each.fields.get("reason") for each in step.effects if type(each) is Note)
             is_due = "orphaned" not in reasons or held.has_aged(key, member.ORPHANED_NS, now)
         elif key.startswith(STANDING_JOB_ROW.prefix):
-            is_due = type(event) is StandingJobRemoved
+            is_due = any(type(each) is StandingJobRemoved for each in _orders(host, step))
         else:
             name, _, number = key.removeprefix(COLLECTED_ROW.prefix).rpartition("/")
             job = host.running.standing.jobs.get(name)
-            is_due = int(number) <= job.row.released if job else event == StandingJobRemoved(name)
+            is_removed = StandingJobRemoved(name) in _orders(host, step)
+            is_due = int(number) <= job.row.released if job else is_removed
         require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
 
     def _may_drop_file(self, host: Host, key: str, step: Step, now: Instant) -> bool:
@@ -281,7 +283,8 @@ class DataKeeping(Invariant):
             return
         released[name] = STANDING_JOB_ROW.decode(row.value).released
         event = step.event
-        asked = event.through if type(event) is StandingResultsReleased else 0
+        releases = (each for each in _orders(host, step) if type(each) is StandingResultsReleased)
+        asked = max((each.through for each in releases), default=0)
         for number in range(max(before, asked) + 1, released[name] + 1):
             key = f"{COLLECTED_ROW.prefix}{name}/{number}"
             is_due = self._is_beyond(host, host.config.result_retention, key, now)
@@ -307,6 +310,11 @@ def _is_to_be_removed(host: Host, file: PublishedFile) -> bool:
         for duty in host.running.standing_member.view()
         if duty.row.order.removes_files or duty.latest_order.removes_files
     )
+
+
+def _orders(host: Host, step: Step) -> list[Event]:
+    """Return a step's event, and the events that users' requests have performed within it."""
+    return [step.event, *(each.event for each in host.running.requests.performed)]
 
 
 def _may_drop_letter(held: Holdings, key: str, step: Step, now: Instant) -> bool:

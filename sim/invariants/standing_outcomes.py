@@ -60,11 +60,12 @@ class StandingOutcomes(Invariant):
         match step.event:
             case BlobDamaged(cid=cid):
                 self._lost[host.id, cid] += 1
-            case StandingJobWanted(name=name) if name in host.running.standing.jobs:
-                order = host.running.standing.jobs[name].row.order
-                self._programs[host.id, name][order.version] = order.spec
             case FilePublished():
                 _check_taken(host, step.event, step)
+        for event in (step.event, *(each.event for each in host.running.requests.performed)):
+            if type(event) is StandingJobWanted and event.name in host.running.standing.jobs:
+                order = host.running.standing.jobs[event.name].row.order
+                self._programs[host.id, event.name][order.version] = order.spec
         for row in step.effects:
             if type(row) is not Persist or not row.value:
                 continue

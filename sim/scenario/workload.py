@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from meshd.base.intake.key_faults import KeyFault, shape_faults
-from meshd.core import FilePublished, StandingJobWanted
+from meshd.core import FilePublished
 from meshd.host.jobfiles.validate import job_faults
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
@@ -299,45 +299,35 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, RepeatedByt
     return turn, program
 
 
-def stored_request(
-    seed: int,
-    action: Publish | Standing,
-    store: StoreBlob,
-    id_of: Callable[[str], NodeId],
-    now: Instant,
-) -> FilePublished | StandingJobWanted:
-    """Pass an action's file or program to `store`, and return the event for the action's node.
+def stored_file(seed: int, action: Publish, store: StoreBlob, now: Instant) -> FilePublished:
+    """Pass an action's file to `store`, and return the event that publishes it.
 
     Raises:
         ScenarioError: If no file can be published under the action's name.
     """
-    if isinstance(action, Publish):
-        if fault := name_fault(action.name):
-            raise ScenarioError(f"cannot publish {action.name!r}: {fault}")
-        rest = random_stream(seed, action.source, action.name, now).randbytes(PATTERN_BYTES - 1)
-        mark = URGENT_MARK if action.urgent else ROUTINE_MARK
-        data = modelled_bytes(mark + rest, action.size_bytes)
-        return FilePublished(action.name, store(data), len(data))
+    if fault := name_fault(action.name):
+        raise ScenarioError(f"cannot publish {action.name!r}: {fault}")
+    rest = random_stream(seed, action.source, action.name, now).randbytes(PATTERN_BYTES - 1)
+    mark = URGENT_MARK if action.urgent else ROUTINE_MARK
+    data = modelled_bytes(mark + rest, action.size_bytes)
+    return FilePublished(action.name, store(data), len(data))
+
+
+def modelled_standing_run(
+    seed: int, action: Standing, now: Instant
+) -> tuple[JobSpec, RepeatedBytes]:
+    """Return the job spec for one run of a simulated standing job, and its program file."""
     version = (now,) if action.replace else ()
-    model = _file(seed, action.model_bytes, "standing", action.name, *version)
-    spec = JobSpec(
+    program = _file(seed, action.model_bytes, "standing", action.name, *version)
+    run = JobSpec(
         action.name,
         "onnx",
         (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
-        model=store(model),
+        model=cid_of_compacted(program),
         estimate_s=action.estimate_s,
         limits=modelled_limits(action.estimate_s),
     )
-    nodes = tuple(map(id_of, as_names(action.on)))
-    encoded = msgspec.msgpack.encode(spec)
-    return StandingJobWanted(
-        action.name,
-        encoded,
-        action.pattern,
-        nodes,
-        removes_files=bool(action.remove_files),
-        replaces=bool(action.replace),
-    )
+    return run, program
 
 
 def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]:

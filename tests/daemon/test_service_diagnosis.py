@@ -11,6 +11,7 @@ import pytest
 from meshd.daemon.api.schema.jobs import AskServiceRequest, StartServiceRequest
 from meshd.demo.constellation import EPOCH
 from meshd.host.config import Config
+from meshd.node.requests.services import find_service
 from meshd.orbits.contacts.coverage import coverage_of
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
@@ -29,25 +30,27 @@ def turn(*command: str, **placement: Any) -> dict[str, Any]:
 
 
 async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) -> None:
-    services = (await group.up("a", Config(name="a", allow_command=True))).api.services
+    daemon = await group.up("a", Config(name="a", allow_command=True))
+    services = daemon.api.services
     await services.start(StartServiceRequest("bad", turn("sh", "-c", "exit 3"), 1.0))
-    await until(lambda: services._find("bad").failures > 1)
+    await until(lambda: find_service(daemon.context, "bad").failures > 1)
     with pytest.raises(MeshError, match="bad does not answer: its last turn") as refused:
         await services.ask("bad", AskServiceRequest("x", 60.0))
     assert refused.value.code == "command-failed"
-    assert not services._find("bad").requests
+    assert not find_service(daemon.context, "bad").requests
 
 
 async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: DaemonGroup) -> None:
     """The next turn does not get the same request again."""
-    services = (await group.up("a", Config(name="a", allow_command=True))).api.services
+    daemon = await group.up("a", Config(name="a", allow_command=True))
+    services = daemon.api.services
     picky = turn("sh", "-c", 'test "$0" != bad && echo "$0"')
     await services.start(StartServiceRequest("picky", picky, 600.0))
-    await until(lambda: services._find("picky").row.turn == 1)
+    await until(lambda: find_service(daemon.context, "picky").row.turn == 1)
     with pytest.raises(MeshError, match="picky failed on this request") as refused:
         await services.ask("picky", AskServiceRequest("bad", 60.0))
     assert refused.value.code == "command-failed"
-    await until(lambda: services._find("picky").failures == 0)
+    await until(lambda: find_service(daemon.context, "picky").failures == 0)
     assert (await services.ask("picky", AskServiceRequest("good", 60.0))).text == "good\n"
 
 

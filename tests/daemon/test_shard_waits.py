@@ -20,7 +20,7 @@ from meshd.scheduler.placement.wait import Awaited
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId
-from sim.faults.announcements import announce_outage
+from sim.drivers.operator_requests import announce_outage
 from sim.world import World
 from tests.stored_scenarios import StoredScenario
 

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import dataclasses
-import re
 from fnmatch import fnmatchcase
+from functools import partial
 from itertools import islice
 
 import msgspec
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.base.names import some_names
-from meshd.core import (
-    StandingJobRemoved,
-    StandingJobStopped,
-    StandingJobWanted,
-    StandingResultsReleased,
+from meshd.core.answers import RequestResult
+from meshd.core.operator_requests import (
+    ReleaseStanding,
+    RemoveStanding,
+    StartStanding,
+    StopStanding,
 )
 from meshd.core.storage import DAMAGED
 from meshd.daemon.access.decision import is_visible
@@ -33,33 +32,26 @@ from meshd.daemon.api.schema.standing import (
     StartStandingRequest,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
+from meshd.daemon.handlers.job_admission import (
+    parse_spec,
+    reclaim_blobs,
+)
 from meshd.daemon.health import node_problems
-from meshd.network.files.names import name_fault
-from meshd.node.requests.job_admission import retirement_warnings
-from meshd.node.requests.job_sizes import check_sizes, size_warnings
+from meshd.node.requests.standing import find_standing
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
-from meshd.scheduler.standing.member import is_standing_spec
-from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import (
     CollectedResult,
     MemberProgress,
     StandingJob,
 )
-from protocols import abilities
-from protocols.bounds import LETTER_BYTES_MAX, SLOTS_MAX
+from protocols.bounds import SLOTS_MAX
 from protocols.cid import cid_of
-from protocols.errors import InputError, MeshError, NotFound
-from protocols.features import V4, features_of
+from protocols.errors import InputError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import NodeId
 
 PAGE_RESULTS = 256
 """Largest number of results in one response."""
-
-_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
-"""Pattern of a valid name of a standing job."""
 
 
 class StandingApi:
@@ -80,7 +72,7 @@ class StandingApi:
 
     def work(self, request: StartStandingRequest) -> RequestedWork:
         """Describe the work that `start` would start, which may fill every slot of its nodes."""
-        spec = self._admit(request.spec)
+        spec = self._parse(request.spec)
         nodes = {node for text in request.nodes for node in self._nodes(text)}
         if request.replace:
             nodes |= self._find(request.name).members.keys()
@@ -120,78 +112,15 @@ class StandingApi:
                 replace, "standing-full" at the limit of standing jobs, "no-candidates" if a node's
                 release is too old, or an error of job admission.
         """
-        name = request.name
-        self._context.check_store()
-        spec = self._admit(request.spec)
-        data = msgspec.msgpack.encode(spec)
-        if fault := _fault(request, spec, len(data)):
-            raise InputError("bad-job", fault)
+        context = self._context
+        spec = self._parse(request.spec)
         nodes = tuple(dict.fromkeys(node for text in request.nodes for node in self._nodes(text)))
-        kept = self._check_replacement(request, nodes) if request.replace else ()
-        known = (node for node in kept if node in self._context.node.router.directory.members)
-        checked = (*nodes, *known)
-        self._check_releases(checked, spec, request)
-        warnings = self._check_sizes(checked, spec)
-        if not request.replace:
-            self._check_is_new(name)
-        if kept:
-            names = some_names(sorted(map(self._names.name_of, kept)))
-            warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
-        if request.replace:
-            warnings += [*self._removal_warnings(request), *self._version_warnings(name)]
-        pattern = request.pattern.rstrip("/")
-        reclaim_blobs(self._context, spec.cids)
+        data = msgspec.msgpack.encode(spec)
         options = (request.existing, request.remove_files, request.replace)
-        await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, *options))
-        warnings += retirement_warnings(self._context, "no later result is collected", None)
-        return replace(self.get(name), warnings=warnings)
-
-    def _removal_warnings(self, request: StartStandingRequest) -> list[str]:
-        """Warn if a replacement ends the removal of files, since the nodes' disks then fill."""
-        if request.remove_files or not self._jobs[request.name].row.order.removes_files:
-            return []
-        return [
-            f"{request.name} stops removing its files, so they will fill its nodes' disks; "
-            "to go on removing them, repeat this command with --remove-files"
-        ]
-
-    def _version_warnings(self, name: str) -> list[str]:
-        """Warn that a new version is provisional if nodes have not reported since the start."""
-        members = self._jobs[name].members.items()
-        silent = [node for node, each in members if each.row.version and each.heard_at is None]
-        if not silent:
-            return []
-        names = some_names(sorted(map(self._names.name_of, silent)))
-        return [
-            f"this daemon has no report from {names} since it started. If it was restored from a "
-            f"backup, the program may get a higher version; see: meshd standing show {name}"
-        ]
-
-    def _check_is_new(self, name: str) -> None:
-        if name in self._jobs:
-            advice = "give it a new program with --replace, or choose another name"
-            if self._jobs[name].row.stopped:
-                advice = "remove it with meshd standing rm, or choose another name"
-            raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
-        if len(self._jobs) >= STANDING_JOBS_MAX:
-            message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
-            raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
-
-    def _check_replacement(
-        self, request: StartStandingRequest, nodes: tuple[NodeId, ...]
-    ) -> tuple[NodeId, ...]:
-        """Check that a request changes only a job's program, and return its unnamed nodes."""
-        job = self._find(request.name)
-        order = job.row.order
-        if job.row.stopped:
-            fault = "it has been stopped; remove it with meshd standing rm, and start it again"
-        elif request.pattern.rstrip("/") != order.pattern:
-            fault = f"it runs on {order.pattern!r}; for other files, start another job"
-        elif request.existing and order.since:
-            fault = "it was started without --existing; for earlier files, start another job"
-        else:
-            return tuple(sorted(job.members.keys() - set(nodes)))
-        raise InputError("bad-job", f"cannot replace the program of {job.name}: {fault}")
+        body = StartStanding(request.name, data, request.pattern, nodes, *options)
+        reclaim_blobs(context, spec.cids)
+        result = await context.ask(body, RequestResult, context.facts_for(spec.cids))
+        return replace(self.get(request.name), warnings=list(result.warnings))
 
     async def results(self, name: str, request: StandingResultsRequest) -> StandingResults:
         """Return the results that follow a cursor, and wait for one if there is none yet.
@@ -221,12 +150,12 @@ class StandingApi:
 
     async def release(self, name: str, request: ReleaseResultsRequest) -> StandingSummary:
         """Free the disk space of results that the client has saved."""
-        await self._driver.submit(StandingResultsReleased(self._find(name).name, request.through))
+        await self._context.ask(ReleaseStanding(name, request.through), RequestResult)
         return self.get(name)
 
     async def stop(self, name: str) -> StandingSummary:
         """Stop a standing job on each node at its next contact. Finished results still arrive."""
-        await self._driver.submit(StandingJobStopped(self._find(name).name))
+        await self._context.ask(StopStanding(name), RequestResult)
         return self.get(name)
 
     async def remove(self, name: str) -> StandingSummary:
@@ -236,33 +165,27 @@ class StandingApi:
             MeshError: "not-finished" if the job has not been told to stop.
         """
         summary = self.get(name)
-        if summary.status == "running":
-            message = f"{name} is running; stop it first with: meshd standing stop {name}"
-            raise MeshError("not-finished", message)
-        await self._driver.submit(StandingJobRemoved(name))
+        await self._context.ask(RemoveStanding(name), RequestResult)
         return summary
 
     def _find(self, name: str) -> StandingJob:
-        if name not in self._jobs:
-            known = ", ".join(row.name for row in self.all()) or "none"
-            message = f"this daemon has no standing job {name!r}; its standing jobs: {known}"
-            raise NotFound("unknown-job", message)
-        return self._jobs[name]
+        user_of = partial(self._context.owners.user_of, "standing job")
+        return find_standing(self._context, name, user_of)
 
-    def _admit(self, raw: JsonObject) -> JobSpec:
+    def _parse(self, raw: JsonObject) -> JobSpec:
         """Validate a job as it will run, with a published file as the input of its only shard."""
         match raw.get("shards"):
             case [dict() as shard] if shard.get("input") is None:
                 file = {"input": cid_of(b""), "held_by": self._context.me, "input_bytes": 0}
-                spec = admit(self._context, raw | {"shards": [shard | file]})
+                spec = parse_spec(self._context, raw | {"shards": [shard | file]})
                 given = spec.shards[0]
                 own = ShardSpec(
                     command=given.command,
-                    more_inputs=given.more_inputs,  # `_fault` refuses these two.
+                    more_inputs=given.more_inputs,  # The node refuses these two.
                     expected_bytes=given.expected_bytes,
                 )
                 return replace(spec, shards=(own,))
-        return admit(self._context, raw)
+        return parse_spec(self._context, raw)
 
     def _nodes(self, text: str) -> list[NodeId]:
         """Return the node that a text names, or all known nodes whose names match its `*`."""
@@ -273,36 +196,6 @@ class StandingApi:
         if not nodes:
             raise NotFound("unknown-node", f"no known node has a name that matches {text!r}")
         return nodes
-
-    def _check_releases(
-        self, nodes: tuple[NodeId, ...], spec: JobSpec, request: StartStandingRequest
-    ) -> None:
-        """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
-        router = self._context.node.router
-        for node in nodes:
-            why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
-            if lacking := missing_features(router, node, features_of(spec) | {V4}):
-                why = f"it lacks {', '.join(sorted(lacking))}"
-                why = "its release is older than 0.4.0" if V4 in lacking else why
-            elif (request.replace or request.remove_files) and not router.directory.supports(
-                node, abilities.STANDING_CHANGES
-            ):
-                why = "--replace and --remove-files need release 0.5.0 or later"
-            if why:
-                message = f"{self._names.name_of(node)} cannot run this standing job: {why}"
-                raise MeshError("no-candidates", message)
-
-    def _check_sizes(self, nodes: tuple[NodeId, ...], spec: JobSpec) -> list[str]:
-        """Raise "no-candidates" if one of the nodes is too small for a run, and return warnings."""
-        warnings = []
-        members = self._context.node.router.directory.members
-        for node in nodes if spec.limits.size != (1, 0) else ():
-            if (idle := members[node].presence.idle) is not None and idle.slots:
-                # A node runs its own standing jobs even if it advertises no kinds of work.
-                beacons = {node: replace(idle, kinds=(spec.kind,))}
-                check_sizes(self._context, spec, beacons)
-                warnings += size_warnings(self._context, spec, beacons)
-        return warnings[:1]
 
     def _node(self, job: StandingJob, member: MemberProgress) -> StandingNode:
         return StandingNode(
@@ -356,26 +249,3 @@ class StandingApi:
 def _numbers(job: StandingJob, after: int) -> range:
     """Return the numbers above `after` under which a job may have results that can be read."""
     return range(max(after + 1, next(iter(job.results), 1)), job.readable_after(after) + 1)
-
-
-def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str:
-    """Return why a request does not describe a standing job, or "" if it does."""
-    if not _NAME.fullmatch(request.name):
-        return (
-            f"{request.name!r} is not a valid name for a standing job (1 to 24 of a-z, 0-9 and -)"
-        )
-    if spec_bytes > LETTER_BYTES_MAX - 1_024:
-        return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
-    if spec.shards[0].more_inputs or spec.shards[0].expected_bytes is not UNSET:
-        return "a standing job cannot have 'more_inputs' or 'expected_bytes': a run reads one file"
-    if not is_standing_spec(spec):
-        return (
-            "a standing job must be one shard with no input, stages, verify or placement, and with "
-            "at most 63 environment variables: each node runs it alone, on its own files"
-        )
-    if spec.reuse:
-        return "a standing job cannot have 'reuse': it already runs only once for each file"
-    if spec.publish or spec.speculate:
-        return "a standing job cannot have 'publish' or 'speculate': its results go to this node"
-    fault = name_fault(request.pattern.rstrip("/"))
-    return fault and f"{request.pattern!r} is not a valid pattern: {fault}"

@@ -5,19 +5,35 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from meshd.core import DrainChanged
 from meshd.core.answers import RequestResult
-from meshd.core.operator_requests import EndDrain
+from meshd.core.operator_requests import (
+    AskService,
+    CancelOutages,
+    EndDrain,
+    PlanOutage,
+    ReleaseStanding,
+    RemoveStanding,
+    StartDrain,
+    StartService,
+    StartStanding,
+    StopService,
+    StopStanding,
+)
+from meshd.node.requests import drains, outages, services, standing
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure
 
-
-def _end_drain(context: RequestContext, request: EndDrain) -> Procedure[RequestResult]:
-    yield DrainChanged(drained=False)
-    return RequestResult()
-
-
 PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]] = {
-    EndDrain: _end_drain,
+    StartStanding: standing.start,
+    StopStanding: standing.stop,
+    ReleaseStanding: standing.release,
+    RemoveStanding: standing.remove,
+    StartService: services.start,
+    AskService: services.ask,
+    StopService: services.stop,
+    PlanOutage: outages.plan,
+    CancelOutages: outages.cancel,
+    StartDrain: drains.start,
+    EndDrain: drains.end,
 }
 """The procedure for each type of `OperatorRequest`."""

@@ -1,0 +1,211 @@
+"""The requests that start, replace, stop and remove standing jobs, and release their results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.base.names import some_names
+from meshd.core import (
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+)
+from meshd.core.answers import RequestResult
+from meshd.core.operator_requests import (
+    ReleaseStanding,
+    RemoveStanding,
+    StartStanding,
+    StopStanding,
+)
+from meshd.network.files.names import name_fault
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_admission import admit, decode_spec, retirement_warnings
+from meshd.node.requests.job_sizes import check_sizes, size_warnings
+from meshd.node.requests.procedure import Procedure
+from meshd.node.requests.services import VALID_NAME
+from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
+from meshd.scheduler.standing.member import is_standing_spec
+from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
+from meshd.scheduler.standing.origin_rows import StandingJob
+from protocols import abilities
+from protocols.bounds import LETTER_BYTES_MAX
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.features import V4, features_of
+from protocols.jobspec import JobSpec
+from protocols.types import NodeId
+
+
+def start(context: RequestContext, request: StartStanding) -> Procedure[RequestResult]:
+    """Start a standing job or replace its program. Each node gets it at its next contact."""
+    name = request.name
+    context.facts.check_store()
+    spec = admit(context, decode_spec(request.spec))
+    data = msgspec.msgpack.encode(spec)
+    if fault := _fault(request, spec, len(data)):
+        raise InputError("bad-job", fault)
+    kept = _check_replacement(context, request) if request.replaces else ()
+    members = context.node.router.directory.members
+    known = tuple(node for node in (*request.nodes, *kept) if node in members)
+    _check_releases(context, known, spec, request)
+    warnings = _check_sizes(context, known, spec)
+    if kept:
+        names = some_names(sorted(map(context.names.name_of, kept)))
+        warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
+    if request.replaces:
+        warnings += [*_removal_warnings(context, request), *_version_warnings(context, name)]
+    else:
+        _check_is_new(context, name)
+    options = (request.takes_existing, request.removes_files, request.replaces)
+    yield StandingJobWanted(name, data, request.pattern.rstrip("/"), request.nodes, *options)
+    warnings += retirement_warnings(context, "no later result is collected", None)
+    return RequestResult(warnings=tuple(warnings))
+
+
+def stop(context: RequestContext, request: StopStanding) -> Procedure[RequestResult]:
+    """Stop a standing job on each node at its next contact."""
+    yield StandingJobStopped(find_standing(context, request.name).name)
+    return RequestResult()
+
+
+def release(context: RequestContext, request: ReleaseStanding) -> Procedure[RequestResult]:
+    """Free the disk space of results that the client has saved."""
+    yield StandingResultsReleased(find_standing(context, request.name).name, request.through)
+    return RequestResult()
+
+
+def remove(context: RequestContext, request: RemoveStanding) -> Procedure[RequestResult]:
+    """Delete a standing job that has been told to stop, with all its results."""
+    name = request.name
+    if not find_standing(context, name).row.stopped:
+        message = f"{name} is running; stop it first with: meshd standing stop {name}"
+        raise MeshError("not-finished", message)
+    yield StandingJobRemoved(name)
+    return RequestResult()
+
+
+def find_standing(
+    context: RequestContext, name: str, user_of: Callable[[str], str | None] = lambda _: None
+) -> StandingJob:
+    """Return the standing job with a name, or raise "unknown-job" with the caller's other jobs.
+
+    Args:
+        user_of: Returns the user of a standing job, whom only a daemon knows.
+    """
+    jobs = context.node.standing.jobs
+    if name not in jobs:
+        known = ", ".join(each for each in sorted(jobs) if context.caller.sees(user_of(each)))
+        message = f"this daemon has no standing job {name!r}; its standing jobs: {known or 'none'}"
+        raise NotFound("unknown-job", message)
+    return jobs[name]
+
+
+def _removal_warnings(context: RequestContext, request: StartStanding) -> list[str]:
+    """Warn if a replacement ends the removal of files, since the nodes' disks then fill."""
+    if (
+        request.removes_files
+        or not context.node.standing.jobs[request.name].row.order.removes_files
+    ):
+        return []
+    return [
+        f"{request.name} stops removing its files, so they will fill its nodes' disks; "
+        "to go on removing them, repeat this command with --remove-files"
+    ]
+
+
+def _version_warnings(context: RequestContext, name: str) -> list[str]:
+    """Warn that a new version is provisional if nodes have not reported since the start."""
+    members = context.node.standing.jobs[name].members.items()
+    silent = [node for node, each in members if each.row.version and each.heard_at is None]
+    if not silent:
+        return []
+    names = some_names(sorted(map(context.names.name_of, silent)))
+    return [
+        f"this daemon has no report from {names} since it started. If it was restored from a "
+        f"backup, the program may get a higher version; see: meshd standing show {name}"
+    ]
+
+
+def _check_is_new(context: RequestContext, name: str) -> None:
+    if name in context.node.standing.jobs:
+        advice = "give it a new program with --replace, or choose another name"
+        if context.node.standing.jobs[name].row.stopped:
+            advice = "remove it with meshd standing rm, or choose another name"
+        raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
+    if len(context.node.standing.jobs) >= STANDING_JOBS_MAX:
+        message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
+        raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
+
+
+def _check_replacement(context: RequestContext, request: StartStanding) -> tuple[NodeId, ...]:
+    """Check that a request changes only a job's program, and return its unnamed nodes."""
+    job = find_standing(context, request.name)
+    order = job.row.order
+    if job.row.stopped:
+        fault = "it has been stopped; remove it with meshd standing rm, and start it again"
+    elif request.pattern.rstrip("/") != order.pattern:
+        fault = f"it runs on {order.pattern!r}; for other files, start another job"
+    elif request.takes_existing and order.since:
+        fault = "it was started without --existing; for earlier files, start another job"
+    else:
+        return tuple(sorted(job.members.keys() - set(request.nodes)))
+    raise InputError("bad-job", f"cannot replace the program of {job.name}: {fault}")
+
+
+def _check_releases(
+    context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec, request: StartStanding
+) -> None:
+    """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
+    router = context.node.router
+    for node in nodes:
+        why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
+        if lacking := missing_features(router, node, features_of(spec) | {V4}):
+            why = f"it lacks {', '.join(sorted(lacking))}"
+            why = "its release is older than 0.4.0" if V4 in lacking else why
+        elif (request.replaces or request.removes_files) and not router.directory.supports(
+            node, abilities.STANDING_CHANGES
+        ):
+            why = "--replace and --remove-files need release 0.5.0 or later"
+        if why:
+            message = f"{context.names.name_of(node)} cannot run this standing job: {why}"
+            raise MeshError("no-candidates", message)
+
+
+def _check_sizes(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec) -> list[str]:
+    """Raise "no-candidates" if one of the nodes is too small for a run, and return warnings."""
+    warnings = []
+    members = context.node.router.directory.members
+    for node in nodes if spec.limits.size != (1, 0) else ():
+        if (idle := members[node].presence.idle) is not None and idle.slots:
+            # A node runs its own standing jobs even if it advertises no kinds of work.
+            beacons = {node: replace(idle, kinds=(spec.kind,))}
+            check_sizes(context, spec, beacons)
+            warnings += size_warnings(context, spec, beacons)
+    return warnings[:1]
+
+
+def _fault(request: StartStanding, spec: JobSpec, spec_bytes: int) -> str:
+    """Return why a request does not describe a standing job, or "" if it does."""
+    if not VALID_NAME.fullmatch(request.name):
+        return (
+            f"{request.name!r} is not a valid name for a standing job (1 to 24 of a-z, 0-9 and -)"
+        )
+    if spec_bytes > LETTER_BYTES_MAX - 1_024:
+        return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
+    if spec.shards[0].more_inputs or spec.shards[0].expected_bytes is not UNSET:
+        return "a standing job cannot have 'more_inputs' or 'expected_bytes': a run reads one file"
+    if not is_standing_spec(spec):
+        return (
+            "a standing job must be one shard with no input, stages, verify or placement, and with "
+            "at most 63 environment variables: each node runs it alone, on its own files"
+        )
+    if spec.reuse:
+        return "a standing job cannot have 'reuse': it already runs only once for each file"
+    if spec.publish or spec.speculate:
+        return "a standing job cannot have 'publish' or 'speculate': its results go to this node"
+    fault = name_fault(request.pattern.rstrip("/"))
+    return fault and f"{request.pattern!r} is not a valid pattern: {fault}"
