@@ -6,26 +6,28 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 import msgspec
-from msgspec import UNSET
 
 from meshd.core import (
     Effect,
-    JobSubmitted,
     ReportJob,
 )
-from meshd.orbits.sky import parse_duration
+from meshd.core.requests import UserRequest
+from meshd.node.requests.context import CallContext, EventClock
+from meshd.orbits.sky import Sky, parse_duration
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.states import JobView
 from protocols.jobspec import JobSpec
 from protocols.types import (
     Cid,
     Duration,
+    Instant,
     JobId,
     NodeId,
 )
 from sim.engine.host import Host
 from sim.engine.repeated_bytes import Content
 from sim.engine.simulator import Simulator
+from sim.outcomes.job_answers import StartWatcher, submission_of, with_prediction
 from sim.outcomes.recorder import (
     JobLog,
     OutcomeRecorder,
@@ -56,25 +58,29 @@ class WorldJobs:
         self._recorder = recorder
         self._store = store
         self._introduce = introduce
+        self.sky_at: Callable[[Instant], Sky | None] = lambda at: None
+        """The source of the orbits from which a job's start is predicted."""
         self._shared_ids: set[JobId] = set()
         """The identities that jobs of several origins share, as bare ids can."""
 
     def submit_action(self, asked: Submit, guardians: int, lineage: Lineage | None) -> JobId:
         """Submit the job that an action describes, with the arguments of `submit_job`."""
         world = self._world
-        store = partial(self._store, asked.source)
+        uploads = Uploads(partial(self._store, asked.source))
         number = len(self._recorder.jobs)
         inputs = published_inputs(world.hosts.values(), asked, world.now)
         files = inputs.shards
         spec = stored_job(
-            world.seed, asked, number, store, lambda name: world.host(name).id, files, lineage
+            world.seed, asked, number, uploads.add, lambda name: world.host(name).id, files, lineage
         )
         spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
         if asked.outputs_of:
             names = {log.job: log.name for log in self._recorder.jobs.values()}
-            spec = as_follower(spec, asked, world.host(asked.source), names)
+            spec = as_follower(spec, asked, names)
         strict_ns = parse_duration(asked.strict) if asked.strict else 0
-        return self.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "", inputs)
+        return self._submit(
+            asked.source, spec, uploads, asked.id, strict_ns, asked.user or "", inputs
+        )
 
     def submit(
         self,
@@ -87,27 +93,40 @@ class WorldJobs:
         inputs: PatternInputs | None = None,
     ) -> JobId:
         """Submit a job and return its key in the recorder, with the arguments of `World.submit`."""
-        host = self._world.hosts[name]
+        uploads = Uploads(partial(self._store, name))
         for data in blobs:
-            self._store(name, data)
+            uploads.add(data)
+        return self._submit(name, spec, uploads, id, strict_ns, user, inputs)
+
+    def _submit(
+        self,
+        name: str,
+        spec: JobSpec,
+        uploads: Uploads,
+        id: str,
+        strict_ns: Duration,
+        user: str,
+        inputs: PatternInputs | None,
+    ) -> JobId:
+        world = self._world
+        host = world.hosts[name]
         self._introduce(host, [spec.sink or host.id, *spec.placement.nodes])
-        job = (
-            self._identity(name, JobId(id)) if id else JobId(f"job-{len(self._recorder.jobs) + 1}")
-        )
+        job = self._identity(name, JobId(id)) if id else self._recorder.next_job_id()
         key = self._recorder.job_key(job, host.id)
-        log = JobLog(
-            job, host.id, self._world.now, len(spec.shards), spec.name, is_strict=strict_ns > 0
-        )
-        log.sink = self._world.name_of(spec.sink or host.id)
+        log = JobLog(job, host.id, world.now, len(spec.shards), spec.name, is_strict=strict_ns > 0)
+        log.sink = world.name_of(spec.sink or host.id)
         self._recorder.jobs.setdefault(key, log)
         if key != job:
             self._shared_ids.add(job)
-        data = msgspec.msgpack.encode(spec)
-        event = JobSubmitted(
-            job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET, user or UNSET
+        request = submission_of(
+            log, name, spec, id=id, strict_ns=strict_ns, user=user, inputs=inputs
         )
-        self._world.inject(host, inputs.added_to(event, spec) if inputs else event)
+        world.requests.ask(request, self.watcher(log), uploads.blobs)
         return key
+
+    def watcher(self, log: JobLog) -> StartWatcher:
+        """Return the watcher of the submission or the retry that is to start a log's attempt."""
+        return _PredictingWatcher(self._recorder, log, lambda: self._world.now, self.sky_at)
 
     def _identity(self, name: str, job: JobId) -> JobId:
         host = self._world.host(name)
@@ -122,7 +141,7 @@ class WorldJobs:
             return False
         recorder = self._recorder
         scheduler = host.node.scheduler
-        log = recorder.jobs.get(effect.job)
+        log = recorder.log_of(effect.job, self._world.now)
         if effect.job in self._shared_ids:
             is_answer = effect.what in ("accepted", "refused")
             view = None if is_answer else scheduler.find(effect.job)
@@ -148,8 +167,41 @@ class WorldJobs:
     def view(self, job: JobId) -> JobView | None:
         """Return the latest state of a job that any running node has, or None."""
         log = self._recorder.jobs.get(job)
+        if log is not None and log.original is not None:
+            return self.view(self._recorder.job_key(log.original.job, log.node))
         if log is not None and log.removal is not None:
             return log.removal.view
         if log is not None and log.job in self._shared_ids:
             return job_view(self._world.hosts.values(), log.job, log.node)
         return job_view(self._world.hosts.values(), job)
+
+
+class Uploads:
+    """Stores the files of one request, and keeps them in case the request has to be repeated."""
+
+    def __init__(self, store: Callable[[Content], Cid]) -> None:
+        self._store = store
+        self.blobs: dict[Cid, Content] = {}
+
+    def add(self, data: Content) -> Cid:
+        cid = self._store(data)
+        self.blobs[cid] = data
+        return cid
+
+
+class _PredictingWatcher(StartWatcher):
+    """A `StartWatcher` that also predicts the job's start, as a daemon's handler does."""
+
+    def __init__(
+        self,
+        recorder: OutcomeRecorder,
+        log: JobLog,
+        now: Callable[[], Instant],
+        sky_at: Callable[[Instant], Sky | None],
+    ) -> None:
+        super().__init__(recorder, log, now)
+        self._sky_at = sky_at
+
+    def prepared(self, host: Host, body: UserRequest) -> UserRequest:
+        context = CallContext(host.running, EventClock(host.local_time(self._now())))
+        return with_prediction(body, context, self._sky_at(self._now()))

@@ -9,6 +9,7 @@ import msgspec
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
+from protocols.jobspec import JobSpec
 from protocols.record import Record
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.requests import Answer, ClientRequest
@@ -88,13 +89,12 @@ class SendLetter(Command[bool], frozen=True):
     lifetime_ns: Duration
 
 
-class SubmitJob(Command[Instant | None], frozen=True):
-    """Submits a modelled job. The reply is the submission time, or None if the daemon is down.
+class UploadJob(Command[JobSpec], frozen=True):
+    """Stores the files of a modelled job at its origin. It fails if that is down or has no room.
 
     `number` is the job's index within the run, which is used to generate its input files.
     """
 
-    job: JobId
     number: int
     action: Submit
 
@@ -206,7 +206,7 @@ AnyCommand: TypeAlias = (
     | KeepLink
     | SendPacket
     | SendLetter
-    | SubmitJob
+    | UploadJob
     | UploadBlob
     | PostRequest
     | AwaitAnswer

@@ -13,7 +13,6 @@ import trio
 
 from meshd.core import (
     BlobStored,
-    JobSubmitted,
     LetterArrived,
     LetterPosted,
     LetterTaken,
@@ -31,6 +30,7 @@ from meshd.host.config import MEMORY_MB_MAX, Config
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.errors import MeshError
+from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
 from protocols.record import Record
 from protocols.types import SECOND, Cid, Duration, Instant, PacketId
@@ -58,13 +58,14 @@ from sim.drivers.commands import (
     SetPaused,
     StartClock,
     StartDaemons,
-    SubmitJob,
     UploadBlob,
+    UploadJob,
 )
 from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
 from sim.engine.repeated_bytes import Content
 from sim.engine.requests import NO_ANSWER, SOURCE_DOWN, Answer
 from sim.engine.simulator import LETTER_READ_DELAY_NS
+from sim.outcomes.job_answers import with_prediction
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
@@ -120,7 +121,7 @@ class LocalDaemonGroup:
             KeepLink: self._keep_link,
             SendPacket: self._send_packet,
             SendLetter: self._send_letter,
-            SubmitJob: self._submit_job,
+            UploadJob: self._upload_job,
             PublishFile: self._publish_file,
             UploadBlob: lambda command: _store(self._running(command.name), command.data),
             KillDaemon: self._kill,
@@ -281,18 +282,10 @@ class LocalDaemonGroup:
         daemon.driver.post(posted)
         return True
 
-    def _submit_job(self, command: SubmitJob) -> Instant | None:
-        action = command.action
-        daemon = self._daemon(command.action.source)
-        if daemon is None:
-            return None
+    def _upload_job(self, command: UploadJob) -> JobSpec:
         seed = self._environment.run_seed
-        store = partial(_store, daemon)
-        spec = stored_job(seed, action, command.number, store, self._ids.__getitem__)
-        daemon.driver.post(
-            JobSubmitted(command.job, msgspec.msgpack.encode(spec), user=action.user)
-        )
-        return self.now
+        store = partial(_store, self._running(command.action.source))
+        return stored_job(seed, command.action, command.number, store, self._ids.__getitem__)
 
     async def _request(self, command: PostRequest, task_status: trio.TaskStatus[Duration]) -> None:
         """Post a request, and keep its answer for `AwaitAnswer`."""
@@ -303,9 +296,10 @@ class LocalDaemonGroup:
         with posted.scope:
             try:
                 context = self._running(request.node).context
+                body = with_prediction(request.body, context, self._setting.sky)
                 facts = context.facts_for(command.cids, 0)
                 reclaim_blobs(context, command.cids)
-                posted.answer = await context.driver.request(request.body, request.caller, facts)
+                posted.answer = await context.driver.request(body, request.caller, facts)
             except MeshError as error:
                 posted.answer = RequestRefusal.from_error(error)
         posted.ended.set()

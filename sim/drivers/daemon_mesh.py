@@ -41,15 +41,15 @@ from sim.drivers.commands import (
     SetPartitions,
     SetPaused,
     StartDaemons,
-    SubmitJob,
 )
+from sim.drivers.daemon_jobs import DaemonJobClient
 from sim.drivers.daemon_operator import DaemonOperator
 from sim.drivers.daemon_requests import DaemonRequests
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
 from sim.outcomes.power import power_counters
-from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
+from sim.outcomes.recorder import OutcomeRecorder, job_outcome
 from sim.outcomes.samples import Census, NodeSnapshot, SampleLog, census_of, planned_pairs
 from sim.scenario.actions import (
     Action,
@@ -73,7 +73,6 @@ from sim.scenario.actions import (
     Send,
     Skew,
     Start,
-    Submit,
 )
 from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.node_selection import as_names, select_nodes
@@ -117,8 +116,8 @@ class DaemonMesh(ABC):
             Send: self._send,
             Ping: self._send,
             Post: self._post,
-            Submit: self._submit,
             Publish: self._publish_file,
+            **DaemonJobClient(self, self._group_of, self.requests).table,
             **self._operator.table,
             Start: lambda action: self._start_and_connect(as_names(action.nodes)),
             Kill: self._kill,
@@ -190,7 +189,7 @@ class DaemonMesh(ABC):
         return busiest_holder((view for view in views if view is not None), self._name_of)
 
     async def job(self, key: JobId) -> JobOutcome:
-        log = self.recorder.jobs[key]
+        log = self.recorder.jobs[key].original or self.recorder.jobs[key]
         name = self._name_of(log.node)
         (view,) = await self._group_of(name).execute(GetJobs(((name, log.job),)))
         return job_outcome(log, view, self._name_of)
@@ -206,7 +205,6 @@ class DaemonMesh(ABC):
         if not self._operator.has_services:
             del counters["service_turns"]
         power = await self._execute_all([(host, GetPowerTotals()) for host in self.groups])
-        views = await self._jobs()
         return Outcome(
             driver=self.driver,
             seed=self.seed,
@@ -216,10 +214,7 @@ class DaemonMesh(ABC):
             packets=packets,
             lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
-            jobs=tuple(
-                job_outcome(log, view, self._name_of)
-                for log, view in zip(recorder.jobs.values(), views, strict=True)
-            ),
+            jobs=tuple([await self.job(key) for key in list(recorder.jobs)]),
             samples=tuple(self._log.samples),
             counters={
                 **counters,
@@ -335,18 +330,6 @@ class DaemonMesh(ABC):
             posted.state = "source-down"
         return letter
 
-    async def _submit(self, action: Submit) -> str:
-        number = len(self.recorder.jobs)
-        job = JobId(f"job-{number + 1}")
-        log = JobLog(job, self._id[action.source], self.now, action.shards_in_all, action.name)
-        log.sink = action.sink
-        self.recorder.jobs[job] = log
-        taken = await self._group_of(action.source).execute(SubmitJob(job, number, action))
-        log.at = taken or log.at
-        if taken is None:
-            log.refusal = (log.at, "source-down")
-        return job
-
     async def _publish_file(self, action: Publish) -> str:
         is_taken = await self._group_of(action.source).execute(PublishFile(action))
         return action.name if is_taken else ""
@@ -428,7 +411,7 @@ class DaemonMesh(ABC):
     async def _jobs(self) -> list[JobView | None]:
         """Return the state of each job, in submission order; None if its submitter is down."""
         views: list[JobView | None] = []
-        for log in self.recorder.jobs.values():
+        for log in list(self.recorder.jobs.values()):
             name = self._name_of(log.node)
             found = await self._group_of(name).execute(GetJobs(((name, log.job),)))
             views += found

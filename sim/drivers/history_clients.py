@@ -15,15 +15,21 @@ from msgspec.structs import replace
 
 from meshd.core import (
     Event,
-    JobCancelled,
-    JobForgotten,
-    JobRetried,
-    JobSubmitted,
     LetterArrived,
     LetterKept,
     LetterPosted,
     LetterSettled,
     ReportJob,
+    RequestMade,
+)
+from meshd.core.answers import RequestRefusal
+from meshd.core.job_requests import (
+    JobAdmitted,
+    JobCancellation,
+    JobDeletion,
+    JobRetry,
+    JobStopped,
+    JobSubmission,
 )
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.node.node import Node
@@ -36,6 +42,7 @@ from protocols.letter import INBOX
 from protocols.types import SECOND, Cid, JobId
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_outputs
+from sim.engine.requests import UNDECIDED_CODES, Answer
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.history.checker import check_history
 from sim.history.entries import (
@@ -43,7 +50,6 @@ from sim.history.entries import (
     CancelJob,
     ConfirmLetter,
     Entry,
-    EntryType,
     InjectFault,
     PostLetter,
     ReadGuardians,
@@ -75,7 +81,7 @@ class HistoryClients:
         self._world = world
         self._log = log
         self._requests = _OpenRequests(log)
-        self._jobs = _JobClients(world, log, self._requests)
+        self._jobs = _JobClients(world, log)
         self._letters = _LetterClients(world, log, self._requests)
 
     @classmethod
@@ -89,6 +95,7 @@ class HistoryClients:
         """Add observers to the handlers of the world. Call this once."""
         world = self._world
         world.on_request = self._on_request
+        world.requests.on_answer = self._jobs.on_answer
         observers: dict[type, Callable[[Host, Any], None]] = {
             ReportJob: self._jobs.on_report,
             LetterKept: self._letters.on_kept,
@@ -121,6 +128,7 @@ class HistoryClients:
             Violation: For the first broken promise, unless the world's invariants are disabled.
         """
         self._requests.abandon()
+        self._jobs.abandon()
         for name in sorted({*jobs_awaiting_room(self._world, self._world.recorder).values()}):
             self._log.instant(name, InjectFault("full-store"))
         self._jobs.final_reads()
@@ -139,10 +147,8 @@ class HistoryClients:
         match event:
             case LetterPosted():
                 self._letters.on_request(host, event)
-            case JobSubmitted() | JobRetried() | JobCancelled():
+            case RequestMade():
                 self._jobs.on_request(host, event)
-            case JobForgotten(job=job, everywhere=True):
-                self._log.instant(host.name, RemoveJob(job))
 
 
 class _OpenRequests:
@@ -161,7 +167,7 @@ class _OpenRequests:
             self._open.setdefault(key, []).append(invoked)
 
     def waiting(self, host: Host, function: type, name: str) -> list[Entry]:
-        """Return the open requests about a job or letter, oldest first. Pop one to answer it."""
+        """Return the open requests about a letter, oldest first. Pop one to answer it."""
         return self._open.get((host.name, host.incarnation, function, name), [])
 
     def abandon(self) -> None:
@@ -175,37 +181,75 @@ class _OpenRequests:
 class _JobClients:
     """The clients that submit jobs, watch them and download their results."""
 
-    def __init__(self, world: World, log: HistoryLog, requests: _OpenRequests) -> None:
+    def __init__(self, world: World, log: HistoryLog) -> None:
         self._world = world
         self._log = log
-        self._requests = requests
+        self._open: dict[int, Entry] = {}
+        """The requests that have no answer yet, by their ids."""
         self._first_ids: dict[JobId, JobId] = {}
         """The id of the first attempt at each job that a client has submitted, by attempt."""
         self._following: dict[JobId, StartJob] = {}
         """The submissions of following jobs, whose right answers are known only once they start."""
 
-    def on_request(self, host: Host, event: JobSubmitted | JobRetried | JobCancelled) -> None:
-        if isinstance(event, JobSubmitted):
-            self._first_ids[event.job] = event.job
-            spec = msgspec.msgpack.decode(event.spec, type=JobSpec)
-            return self._invoke(host, event.job, self._submission(event.job, spec), spec)
-        view = host.node.scheduler.find(event.job) if host.node else None
-        if view is None:
-            return
-        job = first_id(view)
-        if isinstance(event, JobCancelled):
-            self._requests.invoke(host, event.job, CancelJob(job, attempt_number(view)))
-        elif attempt := next_attempt_id(view):
-            self._first_ids[attempt] = job
-            retry = self._submission(job, view.row.spec, attempt_number(view) + 1)
-            retry = replace(retry, content=_content(submitted_spec(view.row)))
-            self._invoke(host, attempt, retry, view.row.spec)
+    def on_request(self, host: Host, request: RequestMade) -> None:
+        body = request.body
+        value: Value | None = None
+        match body:
+            case JobSubmission():
+                job = body.identity or JobId(body.job)
+                value = self._start(job, job, msgspec.msgpack.decode(body.spec, type=JobSpec), 1)
+            case JobRetry() if view := _latest(host, body.job):
+                value = self._retry(view, next_attempt_id(view), attempt_number(view) + 1)
+            case JobCancellation():
+                view = _latest(host, body.job)
+                value = CancelJob(body.job, attempt_number(view) if view else 1)
+            case JobDeletion(job=str(removed)):
+                value = RemoveJob(removed)
+        if value is not None:
+            self._open[request.id] = self._log.invoke(host.name, value)
 
-    def _invoke(self, host: Host, attempt: JobId, submission: StartJob, spec: JobSpec) -> None:
-        if spec.outputs_of:
-            submission.expected.clear()
-            self._following[attempt] = submission
-        self._requests.invoke(host, attempt, submission)
+    def on_answer(self, host: Host, number: int, answer: Answer) -> None:
+        invoked = self._open.pop(number, None)
+        if invoked is None:
+            return
+        match answer:
+            case RequestRefusal(code=code):
+                # A leader may yet receive the cancellation that it has not confirmed.
+                is_forwarded = code == "not-leading" and isinstance(invoked.value, CancelJob)
+                is_open = is_forwarded or code in UNDECIDED_CODES
+                self._log.complete(invoked, "unknown" if is_open else "fail", code=code)
+            case JobAdmitted(existing=True):  # The first submission has the promise.
+                self._log.complete(invoked, "fail", code="existing")
+            case JobAdmitted():
+                self._accepted(host, host.running, answer.job, invoked)
+            case JobStopped():
+                view = host.running.scheduler.find(answer.job)
+                if view and view.row.status is JobStatus.CANCELLED and not answer.warnings:
+                    self._log.complete(
+                        invoked, "ok", CancelJob(first_id(view), attempt_number(view))
+                    )
+                else:
+                    self._log.complete(invoked, "unknown", code="unconfirmed")
+            case _:
+                self._log.complete(invoked, "ok")
+
+    def abandon(self) -> None:
+        """Give up on all requests that have had no answer."""
+        for invoked in self._open.values():
+            self._log.complete(invoked, "unknown", code="no-answer")
+        self._open.clear()
+
+    def _retry(self, view: JobView, attempt: JobId | None, number: int) -> StartJob:
+        retry = self._start(first_id(view), attempt or view.job, view.row.spec, number)
+        return replace(retry, content=_content(submitted_spec(view.row)))
+
+    def _start(self, job: JobId, attempt: JobId, spec: JobSpec, number: int) -> StartJob:
+        self._first_ids[attempt] = job
+        submission = self._submission(job, spec, number)
+        if not spec.outputs_of:
+            return submission
+        submission.expected.clear()
+        return self._following.setdefault(attempt, submission)
 
     def _submission(self, job: JobId, spec: JobSpec, attempt: int = 1) -> StartJob:
         taken = {taken for shard in spec.shards for taken in shard.takes}
@@ -226,27 +270,21 @@ class _JobClients:
             return
         if report.job in self._following:
             self._learn_answers(host.node.scheduler.coordinator.find(report.job))
-        submits = self._requests.waiting(host, StartJob, report.job)
-        if report.what == "accepted" and submits:
-            self._accepted(host, host.node, report.job, submits.pop(0))
-        elif report.what == "refused" and submits:
-            self._log.complete(submits.pop(), "fail", code=report.code)
-        elif report.what == "stored" and report.shard is not None:
+        if report.what == "stored" and report.shard is not None:
             if output := host.node.scheduler.sink.result(report.job, report.shard):
                 self._log.instant(host.name, self._results(job, {report.shard: output}))
-        elif report.what in ENDS:
-            cancels = self._requests.waiting(host, CancelJob, report.job)
-            is_cancelled = report.what == "cancelled"
-            while cancels:
-                outcome: EntryType = "ok" if is_cancelled else "fail"
-                self._log.complete(cancels.pop(0), outcome, code="" if is_cancelled else "ended")
+        elif report.what in ENDS and report.code != JOB_EXISTS:
             # A submission whose id is taken is refused, which says nothing about the id's job.
-            if report.code != JOB_EXISTS and (view := host.node.scheduler.find(report.job)):
+            view = host.node.scheduler.find(report.job)
+            if view is not None:
                 self._log.instant(host.name, self._state(view))
 
     def _accepted(self, host: Host, node: Node, attempt: JobId, invoked: Entry) -> None:
         assert isinstance(invoked.value, StartJob)
         answer = replace(invoked.value, guardians=self._guardians(host, node, attempt))
+        if view := node.scheduler.find(attempt):  # A restored node may have found later attempts.
+            self._first_ids[attempt] = first_id(view)
+            answer = replace(answer, attempt=attempt_number(view))
         if durability := node.scheduler.durability(attempt):
             answer = replace(answer, guardians_wanted=durability.wanted, durable=durability.is_safe)
         self._log.complete(invoked, "ok", answer)
@@ -370,7 +408,14 @@ def _survivors(world: World) -> Iterator[tuple[Host, Node]]:
             yield host, host.node
 
 
+def _latest(host: Host, job: str) -> JobView | None:
+    return host.node.scheduler.latest_attempt(JobId(job)) if host.node else None
+
+
 def _content(spec: JobSpec) -> str:
+    """Return a hash of a job, without the keys whose values a node resolves at its admission."""
+    placement = replace(spec.placement, operator="", region=None)
+    spec = replace(spec, placement=placement)
     return hashlib.blake2b(msgspec.msgpack.encode(spec), digest_size=8).hexdigest()
 
 

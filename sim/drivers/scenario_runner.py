@@ -94,6 +94,8 @@ class ScenarioRunner:
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
         mesh.recorder.on_warning = self.warn
+        if isinstance(mesh, NodeMesh):
+            mesh.world.jobs.sky_at = lambda at: self.setting.sky_at(at)
         self.bounds = TimeBounds(scenario.start, scenario.end, setting.plan, self.warn_at_line)
         self._reached: Instant = scenario.start
         """The latest time to which the mesh was advanced. A real clock is ahead of it."""
@@ -312,8 +314,21 @@ class ScenarioRunner:
             claims=self.claims,
             workflows=tuple(self._workflows.values()),
             contacts=contacts_until(self.setting, outcome.finish),
-            warnings=(*outcome.warnings, *self.warnings, *self.mesh.recorder.requests.unsettled()),
+            warnings=(*outcome.warnings, *self.warnings, *self._job_warnings(outcome)),
         )
+
+    def _job_warnings(self, outcome: Outcome) -> list[str]:
+        """Return the first warning that nodes store with a job, and one about repeated requests."""
+        recorder = self.mesh.recorder
+        answered = {warning for log in recorder.jobs.values() for warning in log.warnings}
+        stored = [
+            f"{job.job}: {warning}"
+            for job in outcome.jobs
+            for warning in job.warnings
+            if warning not in answered
+        ]
+        more = f" (the jobs have {len(stored) - 1:,} more warnings)" if len(stored) > 1 else ""
+        return [*(first + more for first in stored[:1]), *recorder.requests.unsettled()]
 
     async def _holder(self, action: Kill | Restart) -> tuple[str, ...]:
         """Resolve the node name `holder`: the busiest node for a kill, the last killed for a

@@ -42,6 +42,9 @@ REPEAT_MAX_NS = 10 * SECOND
 JOINING_CODES = ("no-candidates", "unknown-node", "starts-too-late", "pass-too-short")
 """The codes of the refusals that can end when a node hears of more nodes."""
 
+UNDECIDED_CODES = ("time-out", "outcome-unknown", "not-durable")
+"""The codes of the answers that leave open whether a request has taken effect."""
+
 SOURCE_DOWN = RequestRefusal("source-down", "the node is not running")
 """What a client concludes if it cannot reach its node."""
 
@@ -62,7 +65,7 @@ class ClientRequest(msgspec.Struct, frozen=True):
 
     @property
     def caller(self) -> RequestCaller:
-        return RequestCaller(self.user)
+        return RequestCaller(self.user, abbreviates=False)
 
     def patience_at(self, node: Node, mesh_size: int) -> Duration:
         """Return for how long the request is worth repeating, given what its node knows now."""

@@ -16,7 +16,7 @@ from meshd.orbits.sky.timescale import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
-from sim.scenario.actions import Action, Destroy, Kill, Outage, Pause, Retry, Submit, Wipe
+from sim.scenario.actions import Action, Destroy, Kill, Outage, Pause, Remove, Retry, Submit, Wipe
 from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
 
 CHAIN_SEEDS = range(3_000_000, 4_000_000)
@@ -81,7 +81,24 @@ class ChainScenario:
             timeline += self._retry_without_holder(runs[0][0])
         scenario = self._scenario(name, [job for run in runs for job in run], timeline)
         blobs = "cached" if rng.random() < 0.7 else scenario.node.blobs
+        if not timeline:
+            scenario = self._with_reader(scenario)
         return replace(scenario, node=replace(scenario.node, blobs=blobs))
+
+    def _with_reader(self, scenario: Scenario) -> Scenario:
+        """Add a slow job on the first job's outputs, and a request to remove those meanwhile."""
+        first = scenario.jobs[0]
+        reader = Submit(
+            source=first.source,
+            sink=first.sink,
+            name="reader",
+            at=format_seconds(FAULTS_END_S - 20),
+            outputs_of=first.name,
+            takes="all",
+            estimate_s=15.0,
+        )
+        removal = Remove(job=first.name, outputs=True, at=format_seconds(FAULTS_END_S - 15))
+        return replace(scenario, jobs=(*scenario.jobs, reader), timeline=(removal,))
 
     def _scenario(self, name: str, jobs: list[Submit], timeline: list[Action]) -> Scenario:
         rng = self._rng

@@ -36,7 +36,7 @@ from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceA
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.recruitment import GuardianRecruitment
-from sim.invariants.removals import RemovedJobs
+from sim.invariants.removals import OutputsInUse, RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.reuse import ReusedOutputs
@@ -87,6 +87,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     FinalRevocations,
     RevokedJobs,
     RemovedJobs,
+    OutputsInUse,
     OperatorSeparation,
     JobDurability,
     GuardianRecruitment,

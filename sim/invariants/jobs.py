@@ -15,6 +15,7 @@ from meshd.core import (
     JobCancelled,
     Note,
     ReportJob,
+    RequestMade,
     RunShard,
     ShardCheckpointed,
     ShardFinished,
@@ -250,7 +251,7 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
 class EndingJobs(Invariant):
     """Checks that a coordinator grants no lease once it has proposed the end of a job."""
 
-    triggers = (Work, JobCancelled)
+    triggers = (Work, JobCancelled, RequestMade)
 
     def __post_init__(self) -> None:
         self._ending: dict[int, set[JobId]] = {}
@@ -258,9 +259,10 @@ class EndingJobs(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         store = host.running.scheduler.coordinator.store
-        if isinstance(step.event, JobCancelled):
-            is_stopped = step.event.job not in store.running
-            require(is_stopped, "a request to cancel stops a job", host.name, step.event.job)
+        for event in (step.event, *(each.event for each in host.running.requests.performed)):
+            if isinstance(event, JobCancelled):
+                is_stopped = event.job not in store.running
+                require(is_stopped, "a request to cancel stops a job", host.name, event.job)
         ending = self._ending.get(host.index, set())
         for effect in step.effects if ending else ():
             if isinstance(effect, ReportJob) and effect.what in ("offered", "adopted"):

@@ -1,7 +1,8 @@
-"""The promise that a removed job is deleted from its sink and its guardians at the next contact."""
+"""The promises about the removal of a job: it reaches every node, and spares running jobs."""
 
 from __future__ import annotations
 
+from meshd.core import JobForgotten, Persist
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
@@ -10,7 +11,7 @@ from protocols.types import MINUTE
 from sim.engine.disk_loss import jobs_in, raft_state_in
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.liveness import NEWS_NS, are_connected, living_hosts, settled_links
 from sim.outcomes.recorder import JobLog, JobRemoval, OutcomeRecorder
 
@@ -41,6 +42,21 @@ class RemovedJobs(Invariant):
                 is_told = are_connected(simulator, graph, origin.name, host.name)
                 is_kept = is_told and _has_rows(host, log, removal)
                 require(not is_kept, "a removed job is deleted everywhere", log.job, host.name)
+
+
+class OutputsInUse(Invariant):
+    """Checks that a node grants no request to remove outputs which a job that it runs follows."""
+
+    triggers = (Persist,)
+
+    def after_event(self, host: Host, step: Step) -> None:
+        node = host.running
+        for _, event, _ in node.requests.performed:
+            if isinstance(event, JobForgotten) and event.outputs:
+                for name, job in node.scheduler.coordinator.store.running.items():
+                    source = job.row.spec.outputs_of
+                    is_spared = not source or source.job != event.job
+                    require(is_spared, "a running job keeps its inputs", name, event.job)
 
 
 def _has_rows(host: Host, log: JobLog, removal: JobRemoval) -> bool:

@@ -18,7 +18,6 @@ from meshd.base.intake.functions import CODE as BAD_FUNCTION
 from meshd.core import (
     Effect,
     Event,
-    JobSubmitted,
     LetterArrived,
     LetterKept,
     LetterPosted,
@@ -37,7 +36,7 @@ from protocols.priority import Priority
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.host import Host
-from sim.engine.requests import RequestLog
+from sim.engine.requests import UNDECIDED_CODES, RequestLog
 from sim.outcomes.outcome import (
     Arrival,
     JobEvent,
@@ -78,6 +77,8 @@ class OutcomeRecorder:
         self.sent: dict[PacketId, PacketOutcome] = {}
         self.jobs: dict[JobId, JobLog] = {}
         """The log of each job by its identity, or by `ID@NODE` if another origin has that too."""
+        self.retried: dict[JobId, JobLog] = {}
+        """The first log of each job whose retry was requested, by the ids of its later attempts."""
         self.letters: dict[PacketId, LetterOutcome] = {}
         self.arrivals: deque[Arrival] = deque(maxlen=ARRIVALS_MAX)
         """The arrivals that no script has taken yet, oldest first."""
@@ -144,7 +145,7 @@ class OutcomeRecorder:
                 if code == "packet-dropped":
                     self._lost(PacketId(str(fields["packet"])), str(fields["code"]), now)
             case ReportJob():
-                self.record_report(self.jobs.get(effect.job), effect, now)
+                self.record_report(self.log_of(effect.job, now), effect, now)
             case LetterKept(letter=letter):
                 self.kept_letters.add(letter)
             case LetterSettled(letter=letter, code=code) if self.letters[letter].state != "ok":
@@ -252,6 +253,16 @@ class OutcomeRecorder:
             sent.lost = code
             self.lost_at[sent.packet] = now
 
+    def next_job_id(self) -> JobId:
+        """Return the id of the next job, if its client chooses none."""
+        return JobId(f"job-{len(self.jobs) + 1}")
+
+    def log_of(self, job: JobId, now: Instant) -> JobLog | None:
+        """Return the log of a job that a node reports. That of a retry may have to be begun."""
+        if job in self.retried and job not in self.jobs:
+            self.jobs[job] = self.retried[job].for_attempt(job, now)
+        return self.jobs.get(job)
+
     def job_key(self, job: JobId, origin: NodeId) -> JobId:
         """Return the key in `jobs` of the job that is submitted at `origin` with this id."""
         first = self.jobs.get(job)
@@ -276,13 +287,9 @@ class OutcomeRecorder:
             self._add(Arrival(now, "result", log.job, holder, log.sink, report.shard))
 
     def on_source_down(self, request: Event, origin: NodeId, now: Instant) -> None:
-        """Record that a user's letter or job has failed, because its node was not running."""
+        """Record that a user's letter has failed, because its node was not running."""
         if isinstance(request, LetterPosted) and request.letter in self.letters:
             self.set_letter_state(self.letters[request.letter], "source-down")
-        if isinstance(request, JobSubmitted):
-            log = self.jobs.get(self.job_key(request.job, origin))
-            if log is not None:
-                log.refusal = log.refusal or (now, "source-down")
 
     def on_node_killed(self, custody: Iterable[PacketId], now: Instant) -> None:
         """Record that a node was killed before it could pass on or report these packets."""
@@ -340,6 +347,16 @@ class JobLog:
     """Name of the node to which the job's results were to go when it was submitted."""
     expected: dict[int, Instant] = field(default_factory=dict)
     """The predicted arrival of the result, for each offer, by the offer's index in `steps`."""
+    warnings: tuple[str, ...] = ()
+    """The warnings in the node's answer to the submission, or the reason for its refusal."""
+    is_repeated: bool = False
+    """Whether the client repeats the submission, because its node has not heard of all others."""
+    original: JobLog | None = None
+    """The log of the same job with the same id, if that had been submitted before."""
+
+    def for_attempt(self, attempt: JobId, now: Instant) -> JobLog:
+        """Return an empty log for a later attempt at this job."""
+        return JobLog(attempt, self.node, now, self.shards, self.name, sink=self.sink)
 
 
 def _waits_in_links(host: Host) -> Iterator[tuple[PacketId, Instant]]:
@@ -369,13 +386,17 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
     The view is None if that daemon is down or has forgotten the job, and its times are those of the
     daemon's clock. So the end of a job is taken from the log if it was reported.
     """
+    log = log.original or log
     steps = tuple(
         JobEvent(
             at, r.what, r.shard, name_of(r.node) if r.node else "", r.code, log.expected.get(n)
         )
         for n, (at, r) in enumerate(log.steps)
     )
-    outcome = JobOutcome(log.job, log.name, name_of(log.node), log.at, "unknown", steps=steps)
+    status = "running" if log.is_repeated else "unknown"
+    outcome = JobOutcome(
+        log.job, log.name, name_of(log.node), log.at, status, steps=steps, warnings=log.warnings
+    )
     if view is not None:
         outcome = with_job_view(outcome, view, name_of)
     if view is None or log.endings:
@@ -387,6 +408,8 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
             return msgspec.structs.replace(outcome, status=status, code=code, ended_at=ended_at)
     if view is None and log.refusal and not log.reports["accepted"]:
         ended_at, code = log.refusal
+        if code in UNDECIDED_CODES:
+            return outcome
         return msgspec.structs.replace(outcome, status="failed", code=code, ended_at=ended_at)
     return outcome
 
@@ -429,6 +452,7 @@ def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOut
         )
         for shard in view.shards
     )
+    stored = (*(view.row.warnings or ()), *(view.row.run_warnings or {}).values())
     return msgspec.structs.replace(
         outcome,
         status=view.row.status.value,
@@ -438,7 +462,7 @@ def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOut
         replaced=view.replaced,
         copies=len(shards) - view.size,
         stages=_stages(view),
-        warnings=(*(view.row.warnings or ()), *(view.row.run_warnings or {}).values()),
+        warnings=tuple(dict.fromkeys((*stored, *outcome.warnings))),
     )
 
 

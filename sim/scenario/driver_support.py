@@ -11,7 +11,6 @@ from sim.scenario.actions import (
     Behave,
     Bootstrap,
     Calm,
-    Cancel,
     ClearDisk,
     Cut,
     Destroy,
@@ -28,12 +27,10 @@ from sim.scenario.actions import (
     PublishSky,
     Reboot,
     Recover,
-    Remove,
     Renew,
     Restart,
     Restore,
     RestoreBackup,
-    Retry,
     Revoke,
     Rollback,
     Settled,
@@ -72,7 +69,7 @@ _HEAP_ONLY: dict[type[Action], str] = {
     RestoreBackup: _DISK,
     Wipe: _DISK,
     Destroy: _DISK,
-    **dict.fromkeys((Cancel, Retry, Remove, Renew, Revoke, Bootstrap), _REQUEST),
+    **dict.fromkeys((Renew, Revoke, Bootstrap), _REQUEST),
     PublishSky: f"its nodes and links are those of one constellation{_HEAP}",
     Swallow: _LIE,
     Falsify: _LIE,
@@ -103,8 +100,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
-        case Submit() if action.id or action.varying or action.strict or action.reuse:
-            return f"`reuse`, `id`, `strict` and `varying` need modelled clients{_HEAP}"
+        case Submit() if action.varying or action.reuse:
+            return f"`reuse` and `varying` need modelled workers{_HEAP}"
         case Submit() if action.outputs_of:
             return f"a job with `outputs_of` needs a modelled client{_HEAP}"
         case Submit() if action.published:

@@ -6,13 +6,9 @@ The simulated user sees the files and the jobs of every running node at once.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 from typing import NamedTuple
 
-from msgspec import UNSET
-
 from meshd.base.names import some_names
-from meshd.core import JobSubmitted
 from meshd.network.files.names import matches
 from meshd.network.files.outputs import OutputSet, input_label
 from meshd.network.files.pattern_check import MatchedFile, check_pattern, jobs_of
@@ -20,7 +16,7 @@ from meshd.node.output_survey import NodeFiles, OutputSurvey, job_evidence, know
 from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import NotFound
-from protocols.jobspec import JobSpec, ShardSpec
+from protocols.jobspec import ShardSpec
 from protocols.types import Cid, Instant, JobId, NodeId
 from sim.engine.host import Host
 from sim.scenario.actions import Submit
@@ -36,13 +32,6 @@ class PatternInputs(NamedTuple):
     shards: Sequence[ShardSpec] = ()
     labels: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-
-    def added_to(self, event: JobSubmitted, spec: JobSpec) -> JobSubmitted:
-        """Return the submission of a job on these files, with their labels and the warnings."""
-        if not self.labels:
-            return event
-        names = self.labels + ("",) * (len(spec.shards) - len(self.labels))
-        return replace(event, input_names=names, warnings=self.warnings or UNSET)
 
 
 def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> PatternInputs:

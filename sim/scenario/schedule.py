@@ -192,7 +192,7 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
     changes: dict[str, object] = {}
     for field, key in (("source", "from"), ("destination", "to"), ("sink", "to")):
         name = getattr(action, field, None)
-        if name is not None and (name or not isinstance(action, StopModel)):
+        if isinstance(name, str) and (name or not isinstance(action, StopModel)):
             changes[field] = select_nodes(known, name, f"{where}.{key}")[0]
     if isinstance(action, Cut | Mend):
         changes["between"] = tuple(

@@ -18,7 +18,6 @@ from meshd.scheduler.jobs.identity import stem_of
 from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
-from protocols.errors import NotFound
 from protocols.jobspec import (
     DEFAULT_PRIORITY,
     JobSpec,
@@ -28,7 +27,6 @@ from protocols.jobspec import (
     StageSpec,
 )
 from protocols.types import Cid, Instant, JobId, NodeId
-from sim.engine.host import Host
 from sim.engine.modelled_shards import (
     ROUTINE_MARK,
     TASK_HASHED_BYTES_MAX,
@@ -91,14 +89,11 @@ def stored_job(
     return _with_settings(spec, submit, id_of(submit.sink), id_of)
 
 
-def as_follower(spec: JobSpec, submit: Submit, host: Host, names: Mapping[JobId, str]) -> JobSpec:
+def as_follower(spec: JobSpec, submit: Submit, names: Mapping[JobId, str]) -> JobSpec:
     """Return a job that follows the first job with the id or name in an action's `outputs_of`.
 
     Args:
         names: The name of each job that has been submitted, by its identity.
-
-    Raises:
-        NotFound: "unknown-job" if no such job was submitted, or "bad-job" if it publishes nothing.
     """
     wanted = JobId(submit.outputs_of or "")
     named = (
@@ -106,12 +101,7 @@ def as_follower(spec: JobSpec, submit: Submit, host: Host, names: Mapping[JobId,
         for job, name in names.items()
         if wanted in (name, job) or stem_of(wanted) == untagged(job)
     )
-    job = next(named, None)
-    if job is None:
-        raise NotFound("unknown-job", f"no job with the id or name {wanted!r} has been submitted")
-    view = host.node.scheduler.latest_attempt(job) if host.node else None
-    if view is not None and not view.row.spec.publish:
-        raise NotFound("bad-job", f"{wanted} publishes nothing: give it `publish`")
+    job = next(named, wanted)
     gathers = submit.takes == "all"
     paired = () if gathers else tuple(range(1, submit.stages))
     source = OutputsOf(job, submit.published or "", paired=paired, gathers=gathers)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.node.requests import job_removal
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.outputs.losses import LossDetector
 from meshd.scheduler.jobs.outputs.second_copies import SecondCopies
@@ -30,3 +31,8 @@ def lost_maker_ignored(original):
 @mutant("a node that returns keeps superseded outputs", OutputDisposal, "on_discard", among=CHAINS)
 def superseded_outputs_stay(original):
     return lambda self, source, request: []
+
+
+@mutant("outputs are removed under a running job", job_removal, "readers_refusal", among=CHAINS)
+def readers_ignored(original):
+    return lambda context, job: None

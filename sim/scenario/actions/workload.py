@@ -186,14 +186,17 @@ class _JobAction(TimedAction, frozen=True, kw_only=True):
 
 
 class Cancel(_JobAction, frozen=True, kw_only=True, tag="cancel"):
-    """An action that cancels a running job at the node that coordinates it at that time."""
+    """An action that cancels a running job, like `meshd job cancel`."""
+
+    source: str | UnsetType = msgspec.field(name="from", default=UNSET)
+    """The node that is asked. By default the job's coordinator under `heap`, or else its origin."""
 
 
 class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
-    """An action that starts the next attempt at a failed or cancelled job, at its origin."""
+    """An action that starts the next attempt at a job, like `meshd job retry` at its origin."""
 
     lost: bool = False
-    """Whether lost results and outputs are made again too, after five seconds of asking around."""
+    """Accepted, but not needed: every retry makes lost results and outputs again."""
 
 
 class Remove(_JobAction, frozen=True, kw_only=True, tag="remove"):
