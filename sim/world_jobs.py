@@ -111,6 +111,7 @@ class WorldJobs:
         world = self._world
         host = world.hosts[name]
         self._introduce(host, [spec.sink or host.id, *spec.placement.nodes])
+        self._look_up(host, spec.placement.nodes)
         job = self._identity(name, JobId(id)) if id else self._recorder.next_job_id()
         key = self._recorder.job_key(job, host.id)
         log = JobLog(job, host.id, world.now, len(spec.shards), spec.name, is_strict=strict_ns > 0)
@@ -123,6 +124,14 @@ class WorldJobs:
         )
         world.requests.ask(request, self.watcher(log), uploads.blobs)
         return key
+
+    def _look_up(self, host: Host, nodes: Iterable[NodeId]) -> None:
+        """Give a node in a lattice the presences of far nodes, as a daemon's site lookup does."""
+        world = self._world
+        known = host.node.router.directory.members if host.node else ()
+        for other in map(world.host_of, nodes if host.config.lattice else ()):
+            if other is not None and other.node is not None and other.id not in known:
+                world.inject(host, other.introduction(host, world.now))
 
     def watcher(self, log: JobLog) -> StartWatcher:
         """Return the watcher of the submission or the retry that is to start a log's attempt."""

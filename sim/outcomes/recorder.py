@@ -35,6 +35,7 @@ from protocols.forward import Packet
 from protocols.priority import Priority
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
+from sim.engine.archived_jobs import recorded_job
 from sim.engine.host import Host
 from sim.engine.requests import UNDECIDED_CODES, RequestLog
 from sim.outcomes.outcome import (
@@ -495,8 +496,9 @@ def job_view(hosts: Iterable[Host], job: JobId, origin: NodeId | None = None) ->
     def matching(views: Iterable[JobView | None]) -> list[JobView]:
         return [view for view in views if view and origin in (None, view.row.home)]
 
-    schedulers = [host.node.scheduler for host in hosts if host.node]
-    led = matching(scheduler.coordinator.find(job) for scheduler in schedulers)
+    running = [host for host in hosts if host.node]
+    schedulers = [host.running.scheduler for host in running]
+    led = matching(recorded_job(host, host.running, job) for host in running)
     restored = [view for view in led if view.row.is_restored]
     led = [view for view in led if not view.row.is_restored]
     kept = [] if led else matching(scheduler.replicator.find(job) for scheduler in schedulers)

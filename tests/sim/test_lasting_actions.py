@@ -137,7 +137,7 @@ def test_an_open_mesh_cannot_revoke() -> None:
         run(ring({"at": "1s", "do": "revoke", "nodes": "a"}))
 
 
-def test_drivers_of_daemons_refuse_a_job_with_a_chosen_id() -> None:
+def test_drivers_of_daemons_refuse_a_job_with_varying_outputs() -> None:
     job = {key: value for key, value in JOB.items() if key != "do"}
-    with pytest.raises(ScenarioError, match="`id`, `strict` and `varying`"):
-        check_supported(ring(jobs=[job | {"id": "x"}]), "full")
+    with pytest.raises(ScenarioError, match="`reuse` and `varying`"):
+        check_supported(ring(jobs=[job | {"varying": True}]), "full")

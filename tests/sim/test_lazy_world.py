@@ -231,3 +231,12 @@ def test_parameters_can_be_overridden_and_survive_in_toml() -> None:
     assert parse_scenario(to_toml(changed)).parameters == {"packets": 3}
     with pytest.raises(ScenarioError, match="unknown key 'packet'"):
         with_overrides(scenario, [("parameters.packet", "3")])
+
+
+def test_a_job_can_name_a_node_beyond_its_origins_neighbourhood() -> None:
+    world = world_of(scenario_of())
+    far = path_taken(world, "Sydney", "London")[1]
+    assert world.hosts[far].id not in world.node("London").router.directory.members
+    job = submit_job(world, Submit(source="London", sink="London", shards=1, estimate_s=1, on=far))
+    world.run_for(8 * SECOND)
+    assert list(world.recorder.jobs[job].endings) == ["completed"], world.recorder.jobs[job]

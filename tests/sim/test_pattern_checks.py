@@ -52,9 +52,12 @@ def reboot(world: World, name: str) -> None:
     world.run_for(SECOND)
 
 
-def test_a_pattern_warns_of_what_others_have_published_in_a_jobs_folder(world):
+def test_a_pattern_warns_of_what_others_have_published_in_a_jobs_folder(world, monkeypatch):
     folder = f"tiles/{run(world, 'raw/one', publish='tiles')}"
     assert not warnings(world, folder)
+    assert world.recorder.jobs[run(world, "raw/two", publish=folder)].refusal[1] == "bad-job"
+    # A node that has not heard of the first job accepts that prefix.
+    monkeypatch.setattr("meshd.node.requests.job_admission.enclosing_folder", lambda *_: "")
     other = run(world, "raw/two", publish=folder)
     publish(world, "c", f"{folder}/extra")
     world.run_for(SECOND)

@@ -44,6 +44,9 @@ def books(monkeypatch: pytest.MonkeyPatch) -> Books:
             books.ledgers[node] = UsageLedger(node.scheduler)
             books.ledgers[node].restore(event.rows, now)
         effects = handle(node, event, now)
+        for _, change, caused in node.requests.performed:
+            if isinstance(change, JobSubmitted):
+                books.ledgers[node].open_entry(caused, Submitter("ada"))
         return [*effects, *books.ledgers[node].observe(event, effects, Submitter("ada"))]
 
     def noted_receipt(*arguments: object) -> WorkReceipt | None:
