@@ -21,6 +21,8 @@ class StartStanding(msgspec.Struct, frozen=True, tag="StartStanding"):
     takes_existing: bool = False
     removes_files: bool = False
     replaces: bool = False
+    tolerates_name: bool = False
+    """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
 
 
 class StopStanding(msgspec.Struct, frozen=True, tag="StopStanding"):
@@ -53,6 +55,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """Number of turns to run, or 0 to run until the service is stopped."""
     names_model: bool = False
     """Whether the node's host serves a model under this name."""
+    tolerates_name: bool = False
+    """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

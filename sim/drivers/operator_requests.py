@@ -77,7 +77,8 @@ def _outage(name: str, node: NodeId, outage: PlannedOutage) -> ClientRequest:
 def _serve(action: Serve, seed: int, id_of: Callable[[str], NodeId]) -> ActionRequests:
     turn, program = modelled_service_turn(seed, action)
     spec = msgpack.encode(replace(turn, placement=placement_of(action, id_of)))
-    body = StartService(action.name, spec, parse_duration(action.every) / SECOND, action.turns)
+    every_s = parse_duration(action.every) / SECOND
+    body = StartService(action.name, spec, every_s, action.turns, tolerates_name=True)
     request = ClientRequest(action.source, body, f"`serve` of {action.name}")
     return ActionRequests([request], (program,))
 
@@ -93,6 +94,7 @@ def _standing(
         tuple(map(id_of, as_names(action.on))),
         removes_files=bool(action.remove_files),
         replaces=bool(action.replace),
+        tolerates_name=True,
     )
     request = ClientRequest(action.source, body, f"`standing` of {action.name}")
     return ActionRequests([request], (program,))

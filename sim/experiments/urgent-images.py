@@ -71,7 +71,7 @@ async def experiment(mesh: ExperimentMesh) -> None:
     sizes = {"output_bytes": SUMMARY_BYTES, "urgent_bytes": PICTURE_BYTES}
     await mesh.standing(station, "images/*", "s1-*", name="filtered", **job, **sizes)
     await mesh.standing(
-        station, "images/*", "s2-*", name="in_order", output_bytes=PICTURE_BYTES, **job
+        station, "images/*", "s2-*", name="in-order", output_bytes=PICTURE_BYTES, **job
     )
     await mesh.run_for("95m")  # Within one orbit, every satellite gets its job and the program.
     pictures = await _take_pictures(mesh)
@@ -103,7 +103,8 @@ def _measure(
     mesh: ExperimentMesh, fleet: str, pictures: Pictures, arrivals: list[Arrival]
 ) -> dict[str, float]:
     """Record and return the measurements of one fleet."""
-    own = [each for each in arrivals if each.name == fleet and each.code == "ok"]
+    job = fleet.replace("_", "-")
+    own = [each for each in arrivals if each.name == job and each.code == "ok"]
     urgent = [each for each in own if pictures[each.source, each.file][1]]
     taken = [pictures[each.source, each.file][0] for each in urgent]
     minutes = [(each.at - at) / MINUTE for each, at in zip(urgent, taken, strict=True)]

@@ -70,3 +70,10 @@ def test_a_service_waits_while_the_only_node_with_its_label_is_drained(
         {"do": "undrain", "nodes": undrained},
     )
     assert (warnings, outcome.counters["service_turns"]) == ([], turns)
+
+
+def test_a_name_that_only_scenarios_allow_works_with_a_warning() -> None:
+    named = {"name": "in_order"}
+    names, warnings, outcome = run(discrete_event, STANDING | named, SERVE | named)
+    assert (names[0], outcome.counters["service_turns"]) == ("in_order", 2)
+    assert ["only a simulation accepts it" in each for each in warnings] == [True, True]

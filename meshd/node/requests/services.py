@@ -8,11 +8,7 @@ import msgspec
 
 from meshd.core import ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.core.answers import RequestResult
-from meshd.core.operator_requests import (
-    AskService,
-    StartService,
-    StopService,
-)
+from meshd.core.operator_requests import AskService, StartService, StartStanding, StopService
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import (
     admit,
@@ -33,7 +29,7 @@ EVERY_MIN_S = 0.1
 _CENTURY_S = 36_525 * 86_400
 """Longest interval between the turns of a service, so that their times fit in 64 bits."""
 
-VALID_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
 """Pattern of a valid name of a service or a standing job."""
 
 
@@ -42,10 +38,11 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     name = request.name
     services = context.node.services
     context.facts.check_store()
+    warnings = check_name(request, "bad-service", "service name")
     spec = admit(context, decode_spec(request.spec))
     if fault := _fault(request, spec):
         raise InputError("bad-service", fault)
-    warnings = check_node_sizes(context, spec)
+    warnings += check_node_sizes(context, spec)
     is_running = any(each.name == name and not each.row.stopped for each in services.view())
     if is_running or request.names_model:
         message = f"{name} is already running; stop it with: meshd service stop {name}"
@@ -78,6 +75,16 @@ def stop(context: RequestContext, request: StopService) -> Procedure[RequestResu
     """Stop a service, and keep its last state."""
     yield ServiceEnded(find_service(context, request.name).name)
     return RequestResult()
+
+
+def check_name(request: StartService | StartStanding, code: str, noun: str) -> list[str]:
+    """Refuse an invalid name with `code`, or return a warning if the request tolerates one."""
+    if _NAME.fullmatch(request.name):
+        return []
+    message = f"{request.name!r} is not a valid {noun} (1 to 24 of a-z, 0-9 and -)"
+    if not request.tolerates_name:
+        raise InputError(code, message)
+    return [f"{message}, and only a simulation accepts it"]
 
 
 def find_service(context: RequestContext, name: str) -> Service:
@@ -125,8 +132,6 @@ def failure_advice(service: Service, code: str) -> str:
 
 def _fault(request: StartService, spec: JobSpec) -> str:
     """Return why a request does not describe a service, or "" if it does."""
-    if not VALID_NAME.fullmatch(request.name):
-        return f"{request.name!r} is not a valid service name (1 to 24 of a-z, 0-9 and -)"
     if not EVERY_MIN_S <= request.every_s <= _CENTURY_S:
         bound = "most 100 years" if request.every_s > _CENTURY_S else f"least {EVERY_MIN_S:g} s"
         return f"the interval between a service's turns must be at {bound}"

@@ -27,7 +27,7 @@ from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import admit, decode_spec, retirement_warnings
 from meshd.node.requests.job_sizes import check_sizes, size_warnings
 from meshd.node.requests.procedure import Procedure
-from meshd.node.requests.services import VALID_NAME
+from meshd.node.requests.services import check_name
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.standing.member import is_standing_spec
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
@@ -46,13 +46,14 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     context.facts.check_store()
     spec = admit(context, decode_spec(request.spec))
     data = msgspec.msgpack.encode(spec)
+    warnings = check_name(request, "bad-job", "name for a standing job")
     if fault := _fault(request, spec, len(data)):
         raise InputError("bad-job", fault)
     kept = _check_replacement(context, request) if request.replaces else ()
     members = context.node.router.directory.members
     known = tuple(node for node in (*request.nodes, *kept) if node in members)
     _check_releases(context, known, spec, request)
-    warnings = _check_sizes(context, known, spec)
+    warnings += _check_sizes(context, known, spec)
     if kept:
         names = some_names(sorted(map(context.names.name_of, kept)))
         warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
@@ -190,10 +191,6 @@ def _check_sizes(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSp
 
 def _fault(request: StartStanding, spec: JobSpec, spec_bytes: int) -> str:
     """Return why a request does not describe a standing job, or "" if it does."""
-    if not VALID_NAME.fullmatch(request.name):
-        return (
-            f"{request.name!r} is not a valid name for a standing job (1 to 24 of a-z, 0-9 and -)"
-        )
     if spec_bytes > LETTER_BYTES_MAX - 1_024:
         return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
     if spec.shards[0].more_inputs or spec.shards[0].expected_bytes is not UNSET:
