@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Literal
 
 import pytest
@@ -315,6 +316,6 @@ def test_a_node_holds_a_bounded_number_of_renewals(monkeypatch: pytest.MonkeyPat
 def test_the_invariant_catches_a_renewal_that_is_not_stored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(renewals, "CERTIFICATE_ROW", "elsewhere")
+    monkeypatch.setattr(renewals, "CERTIFICATE_ROW", SimpleNamespace(prefix="elsewhere"))
     with pytest.raises(Violation, match="a renewal is stored before use"):
         renew(chain(), "c", at="a")
