@@ -11,13 +11,12 @@ from meshd.core import JobsWanted
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_filter import JobFilter
-from meshd.node.requests.job_archive import READ_S
+from meshd.node.requests.job_archive import READ_S, unread_error
 from meshd.node.requests.job_lookup import whole_id
 from meshd.node.requests.job_submission import named_jobs
 from meshd.scheduler.jobs.archive import stored_view
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.states import JobView
-from protocols.errors import MeshError
 from protocols.jobspec import OutputsOf
 from protocols.types import Instant, JobId
 
@@ -59,8 +58,7 @@ async def await_records(context: DaemonContext, ids: Sequence[JobId]) -> None:
     while not is_ready:
         driver.post(wanted)
         if not await driver.wait_until(is_done, READ_S):
-            message = f"the record of {ids[0]} cannot be read from the store at present"
-            raise MeshError("store-unavailable", f"{message}; run `meshd doctor`, and try again")
+            raise unread_error(ids)
         is_ready = not archive.lacks(ids)
 
 

@@ -35,6 +35,7 @@ def inspect_job(context: RequestContext, request: JobInspection) -> Procedure[Re
     yield WaitUntil(
         lambda: not detector.is_inspecting(request.job, context.clock.now()), INSPECTION_S
     )
+    yield from load_job(context, request.job)  # It may have been archived during the wait.
     return RequestResult()
 
 

@@ -56,7 +56,6 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
     folder = output_folder(view.job, view.row) if view and request.outputs else ""
     if view and _needs_inspection(context, job, view, folder):
         yield from inspect_job(context, JobInspection(view.job))
-        yield from load_jobs(context, [job])  # It may have been archived during the wait.
     if error := _refusal(context, job, force=request.force):
         raise error
     if not request.outputs:

@@ -54,9 +54,13 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     spec = decode_spec(request.spec)
     pins = context.node.blobs.pins
     pinned = [cid for cid in dict.fromkeys(spec.cids) if cid in pins]
-    yield from load_jobs(context, named_jobs(context, name, spec.reuse, spec.outputs_of))
-    if name:
-        yield from await_decision(context, name, request.strict_s)
+    earlier = named_jobs(context, name, spec.reuse, spec.outputs_of)
+    is_ready = False
+    while not is_ready:  # A job may be archived while the decision is awaited.
+        yield from load_jobs(context, earlier)
+        if name:
+            yield from await_decision(context, name, request.strict_s)
+        is_ready = not context.node.scheduler.archive.lacks(earlier)
     spec = admit(context, spec, name, may_follow=True)
     if len(request.input_names) not in (0, len(spec.shards)):
         raise InputError("bad-job", "input_names must have one name for each shard, or none")

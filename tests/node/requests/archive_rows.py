@@ -34,3 +34,12 @@ async def retry_of_an_archived_job(mesh):
     await cancelled(mesh)
     await push_out(mesh)
     return await retry(mesh)
+
+
+@row("store-unavailable", "has not returned the archived records for x")
+async def archived_job_on_a_disk_that_hangs(mesh):
+    await cancelled(mesh)
+    await push_out(mesh)
+    mesh.patch(mesh.node("a").scheduler.archive, "on_rows", lambda read: [])
+    mesh.patch("meshd.daemon.handlers.job_archive.READ_S", 0.05)
+    return await retry(mesh)
