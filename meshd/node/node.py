@@ -179,6 +179,11 @@ class NodeConfig:
     result_retention: Retention = KEEP_ALL
     """The limits on the results of all ordinary jobs here, and on those of each standing job."""
 
+    @property
+    def is_relay(self) -> bool:
+        """Whether the node is a relay of a lattice, which takes no work from others."""
+        return _is_relay(self.lattice, self.site)
+
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
         idle = self.work.idle
@@ -194,9 +199,11 @@ class NodeConfig:
 
 def work_at(spec: LatticeSpec, site: str, work: WorkPolicy) -> WorkPolicy:
     """Return the work policy of a node at a lattice site. A relay takes no work from others."""
-    lattice = spec.lattice
-    is_relay = bool(site) and lattice.is_relay(lattice.index_of(site))
-    return replace(work, remote=False) if is_relay else work
+    return replace(work, remote=False) if _is_relay(spec, site) else work
+
+
+def _is_relay(spec: LatticeSpec | None, site: str) -> bool:
+    return bool(spec and site and spec.lattice.is_relay(spec.lattice.index_of(site)))
 
 
 @lru_cache(maxsize=1_024)

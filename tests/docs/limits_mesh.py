@@ -171,6 +171,7 @@ LINKS = (
         "added addresses of one bootstrap node; a further one replaces the oldest",
         "meshd.network.forwarding:SEED_ADDRESSES_MAX",
     ),
+    Limit("unanswered requests of users at one node", "meshd.node:OPEN_REQUESTS_MAX"),
     Limit(
         "received frames queued for processing, before backpressure pauses the links",
         "meshd.daemon:INBOX_FRAMES_MAX",

@@ -52,6 +52,8 @@ class RequestDispatcher(DeadlineReporter):
         self._ready: list[tuple[int, object]] = []
         """The requests that can go on, each with the value that its `yield` returns."""
         self._deadlines: dict[int, Instant] = {}
+        self._is_due = False
+        """Whether the timer has fired for a deadline that has not been handled yet."""
         self._conditions: dict[int, Callable[[], object]] = {}
         self._awaited_jobs: dict[int, JobId] = {}
 
@@ -60,11 +62,8 @@ class RequestDispatcher(DeadlineReporter):
             return self._admit(event)
         if isinstance(event, ClockStepped):  # A step of the clock is no time that anyone waited.
             self._deadlines = {key: at + event.by_ns for key, at in self._deadlines.items()}
-            return []
-        self._clock.at = now
-        for key in [key for key, at in self._deadlines.items() if at <= now]:
-            holds = self._conditions.get(key)
-            self._end_wait(key, bool(holds()) if holds else None)
+        else:
+            self._is_due = True
         return []
 
     def next_deadline(self) -> Instant | None:
@@ -83,6 +82,8 @@ class RequestDispatcher(DeadlineReporter):
                 self._find_decisions(caused)
             if self._conditions:
                 self._poll_conditions()
+            if self._is_due and not self._ready:  # A late timer may also bring what is awaited.
+                self._expire(now)
             if not self._ready:
                 return effects
             ready = self._ready
@@ -115,6 +116,11 @@ class RequestDispatcher(DeadlineReporter):
             key = next((key for key, holds in self._conditions.items() if holds()), None)
             if key is not None:
                 self._end_wait(key, value=True)
+
+    def _expire(self, now: Instant) -> None:
+        self._is_due = False
+        for key in [key for key, at in self._deadlines.items() if at <= now]:
+            self._end_wait(key, False if key in self._conditions else None)
 
     def _end_wait(self, key: int, value: object) -> None:
         del self._deadlines[key]

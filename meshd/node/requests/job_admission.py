@@ -147,7 +147,8 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     """
     _check_sink(context, spec)
     beacons = _usable_beacons(context, spec)
-    has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
+    relay = context.me if context.node.config.is_relay else None
+    has_workers = any(each.slots and each.kinds for node, each in beacons.items() if node != relay)
     if context.node.roll_calls and not (has_workers or spec.placement.nodes):
         return []  # Zone summaries may show capacity beyond the neighbourhood.
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):

@@ -107,6 +107,15 @@ async def test_a_waiting_request_has_a_place_and_a_deadline_that_no_step_shorten
     assert not node.requests.open and node.requests.next_deadline() is None
 
 
+async def test_a_stalled_node_does_not_time_out_a_job_that_it_accepts(mesh):
+    node = mesh.node("a")
+    spec = msgspec.msgpack.encode(spec_of(guardians=3))
+    assert refusals(node.handle(RequestMade(1, JobSubmission("x", spec)), mesh.world.now)) == []
+    effects = node.handle(TimerFired(), mesh.world.now + round(2 * ANSWER_S * SECOND))
+    (answer,) = (each for each in effects if isinstance(each, RequestAnswered))
+    done(answer.outcome)
+
+
 @pytest.mark.parametrize(
     "event",
     [
