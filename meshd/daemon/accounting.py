@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from dataclasses import replace
 
-from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ServiceWanted
+from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist
 from meshd.node.requests.dispatcher import PerformedEvent
 from meshd.scheduler.jobs.ledger import Submitter, UsageLedger
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -33,12 +33,11 @@ class Accounting:
     def attributed(self, event: Event) -> Event:
         """Return the event to post on behalf of the current task, and remember its submitter.
 
-        A new job names its user in the event itself, so that a recording replays the same shares.
+        An executor's worker starts without a request, so its event names the user itself.
         """
         submitter = current_submitter.get()
-        if isinstance(event, JobSubmitted | ServiceWanted) and submitter.user:
-            event = replace(event, user=submitter.user)
-        if isinstance(event, JobSubmitted | JobRetried):
+        if isinstance(event, JobSubmitted):
+            event = replace(event, user=submitter.user or event.user)
             self._submitters[id(event)] = submitter
         return event
 

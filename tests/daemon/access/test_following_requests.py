@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.core import JobSubmitted
+from meshd.core import RequestMade
 from meshd.scheduler.jobs.predecessors import Predecessors
 from tests.daemon import operator_meshes
 from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of
@@ -80,7 +80,7 @@ async def test_a_removal_heeds_a_follower_that_is_still_queued(
     driver.set_paused(still=True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(shared.ask, token, "POST", "/jobs", body)
-        await until(lambda: any(isinstance(event, JobSubmitted) for event in driver._inbox))
+        await until(lambda: any(isinstance(event, RequestMade) for event in driver._inbox))
         nursery.start_soon(resume_later)
         answer = await shared.ask(token, "POST", "/jobs/first/remove", {"outputs": outputs})
     assert code_of(answer) == "job-in-use"
