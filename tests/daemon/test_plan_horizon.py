@@ -123,7 +123,9 @@ async def test_a_letter_gets_a_plan_that_shows_its_pass(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_a_job_is_planned_to_its_deadline_only_in_a_mesh_with_gaps(tmp_path: Path) -> None:
-    job = JobSpec(kind="command", shards=(ShardSpec(command=("true",)),), deadline_s=2 * 86_400)
+    job = JobSpec(
+        name="j", kind="command", shards=(ShardSpec(command=("true",)),), deadline_s=2 * 86_400
+    )
     async with in_a_long_gap(tmp_path / "gap") as (ground, _):
         await plan_start(ground.context, job)
         assert (ground.node.router.plan_end or 0) > NOON + 2 * DAY
