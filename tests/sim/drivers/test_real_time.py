@@ -27,6 +27,7 @@ from sim.outcomes.parity import compare_outcomes
 from sim.scenario.actions import (
     Action,
     Cut,
+    Drain,
     Heal,
     Kill,
     Outage,
@@ -36,8 +37,10 @@ from sim.scenario.actions import (
     Restart,
     Restore,
     Send,
+    Serve,
     Skew,
     Tell,
+    Undrain,
 )
 from sim.scenario.schema import Cable, ContactWindow, LinkRules, Scenario
 from sim.scenario.topology import build_topology
@@ -272,3 +275,20 @@ async def _until(holds: Callable[[], bool]) -> None:
     with patience.fail_after(WITHIN_S):
         while not holds():  # noqa: ASYNC110 - other processes can only be polled
             await trio.sleep(0.05)
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_only_the_service_whose_node_is_undrained_takes_turns() -> None:
+    keys = {"source": "b", "at": "6s", "every": "0.2s", "estimate_s": 0.1}
+    asked = scenario(
+        "20s",
+        Drain(nodes=("a", "c"), at="2s"),
+        Outage(nodes="a", at="19s", warning="15s", lasting="1s"),
+        Serve(name="waits", on="a", turns=5, **keys),
+        Serve(name="runs", on="c", turns=2, **keys),
+        Undrain(nodes="c", at="8s"),
+    )
+    outcome = run_real(asked, nothing, processes=1)
+    assert outcome.counters["service_turns"] == 2
+    assert any("begins in less than a minute" in each for each in outcome.warnings)
