@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import islice
@@ -150,7 +151,8 @@ class StandingApi:
 
     async def release(self, name: str, request: ReleaseResultsRequest) -> StandingSummary:
         """Free the disk space of results that the client has saved."""
-        await self._context.ask(ReleaseStanding(name, request.through), RequestResult)
+        through = min(request.through, sys.maxsize)  # A recording holds only 64 bits.
+        await self._context.ask(ReleaseStanding(name, through), RequestResult)
         return self.get(name)
 
     async def stop(self, name: str) -> StandingSummary:

@@ -39,9 +39,10 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     services = context.node.services
     context.facts.check_store()
     warnings = check_name(request, "bad-service", "service name")
-    spec = admit(context, decode_spec(request.spec))
+    spec = decode_spec(request.spec)
     if fault := _fault(request, spec):
         raise InputError("bad-service", fault)
+    spec = admit(context, spec)
     warnings += check_node_sizes(context, spec)
     is_running = any(each.name == name and not each.row.stopped for each in services.view())
     if is_running or request.names_model:

@@ -107,10 +107,8 @@ def find_standing(
 
 def _removal_warnings(context: RequestContext, request: StartStanding) -> list[str]:
     """Warn if a replacement ends the removal of files, since the nodes' disks then fill."""
-    if (
-        request.removes_files
-        or not context.node.standing.jobs[request.name].row.order.removes_files
-    ):
+    order = find_standing(context, request.name).row.order
+    if request.removes_files or not order.removes_files:
         return []
     return [
         f"{request.name} stops removing its files, so they will fill its nodes' disks; "
@@ -132,12 +130,13 @@ def _version_warnings(context: RequestContext, name: str) -> list[str]:
 
 
 def _check_is_new(context: RequestContext, name: str) -> None:
-    if name in context.node.standing.jobs:
+    jobs = context.node.standing.jobs
+    if name in jobs:
         advice = "give it a new program with --replace, or choose another name"
-        if context.node.standing.jobs[name].row.stopped:
+        if jobs[name].row.stopped:
             advice = "remove it with meshd standing rm, or choose another name"
         raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
-    if len(context.node.standing.jobs) >= STANDING_JOBS_MAX:
+    if len(jobs) >= STANDING_JOBS_MAX:
         message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
         raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
 
