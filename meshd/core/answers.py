@@ -21,7 +21,7 @@ class RequestRefusal(msgspec.Struct, frozen=True, tag="Refused"):
     code: str
     message: str
     cause: Literal["state", "input", "name"] = "state"
-    """What is at fault: "input" stands for an `InputError`, and "name" for `NotFound`."""
+    """The kind of fault: "input" stands for an `InputError`, and "name" for `NotFound`."""
 
     @classmethod
     def from_error(cls, error: MeshError) -> RequestRefusal:

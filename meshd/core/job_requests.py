@@ -11,7 +11,7 @@ from protocols.types import JobId, NodeId
 
 
 class StartPrediction(msgspec.Struct, frozen=True):
-    """What the orbits say about a job's start. The search takes too long for one event."""
+    """The forecast of a job's start from the orbits, which takes too long for one event."""
 
     warnings: tuple[str, ...] = ()
     refusal: RequestRefusal | None = None
@@ -90,7 +90,7 @@ class JobStopped(RequestResult, frozen=True, tag="JobStopped"):
 
 
 class DeletedJob(msgspec.Struct, frozen=True):
-    """What the removal of one job has deleted, and which nodes have yet to confirm it."""
+    """The outcome of the removal of one job, with the nodes that have yet to confirm it."""
 
     job: JobId
     """The job's identity."""

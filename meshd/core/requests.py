@@ -28,6 +28,8 @@ class RequestCaller(msgspec.Struct, frozen=True):
     """Whether the request covers the objects of every user, and not only the caller's own."""
     abbreviates: bool = True
     """Whether the caller may mean a job by a prefix of its id."""
+    changes_all: bool = True
+    """Whether the caller may cancel and remove the jobs of other users."""
 
     def sees(self, user: str | None) -> bool:
         """Return whether the request covers the objects of a user."""
@@ -35,7 +37,7 @@ class RequestCaller(msgspec.Struct, frozen=True):
 
 
 class HostFacts(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a request depends on that only the node's host can find out."""
+    """The facts that a request needs and that only the node's host can find out."""
 
     missing_blobs: tuple[Cid, ...] = ()
     """The blobs of the requested work that are not in the store."""

@@ -9,6 +9,7 @@ commits its rows to the store in order. Other tasks use the driver to wait for a
 from __future__ import annotations
 
 import math
+import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -396,6 +397,7 @@ class Driver:
                 tell which of the unacknowledged rows reached the disk.
         """
         self.ports = ports
+        self.node.requests.on_fault = self._report_fault
         async with trio.open_nursery() as nursery:
             self._start_task = nursery.start_soon
             ports.blobs.on_damage = partial(self._on_damage, trio.lowlevel.current_trio_token())
@@ -413,6 +415,9 @@ class Driver:
                         self._turn()
                         self._progress.unpark_all()
                         await self._sleep_until_due(timer)
+
+    def _report_fault(self, error: Exception) -> None:
+        self.report(Note("internal", {"message": "".join(traceback.format_exception(error))}))
 
     def _restore(self, addresses: tuple[str, ...]) -> None:
         """Start the node from the rows and the blobs on its disk."""

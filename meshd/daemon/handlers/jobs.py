@@ -65,6 +65,7 @@ from meshd.node.requests.job_following import diagnose_following, with_predecess
 from meshd.node.requests.job_lookup import find_job
 from meshd.node.requests.job_ownership import describe_requester
 from meshd.node.requests.job_start import start_warnings
+from meshd.node.requests.job_submission import check_job_id
 from meshd.node.requests.job_waits import JobWaits, describe_room
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.attempts import (
@@ -227,6 +228,7 @@ class JobsApi(JobResults):
                 "pass-too-short". A strict submission may also fail as "withdrawn",
                 "outcome-unknown" or "not-durable".
         """
+        check_job_id(request.id)  # This error goes before those of the JSON.
         spec = parse_spec(self._context, request.spec)
         is_new = self._is_free(request.id)
         submission = JobSubmission(
@@ -275,7 +277,8 @@ class JobsApi(JobResults):
         try:
             return await ask()
         except InputError as error:
-            if error.code != "blob-missing":
+            may_succeed = uploads or all(map(context.blobs.has, spec.cids))
+            if error.code != "blob-missing" or not may_succeed:
                 raise
         return await ask()
 

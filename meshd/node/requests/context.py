@@ -1,4 +1,4 @@
-"""What the checks of a request may read: the node, the time, the caller and the host's facts."""
+"""The inputs of a request's checks: the node, the time, the caller and the host's facts."""
 
 from __future__ import annotations
 

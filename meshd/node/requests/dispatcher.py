@@ -48,7 +48,9 @@ class RequestDispatcher(DeadlineReporter):
         self.open: dict[int, _OpenRequest] = {}
         """The unanswered requests by id."""
         self.performed: tuple[PerformedEvent, ...] = ()
-        """What requests have done during the node's latest event, for ledgers and checkers."""
+        """The changes made by requests in the node's latest event, for ledgers and checkers."""
+        self.on_fault: Callable[[Exception], None] | None = None
+        """Receives a procedure's unexpected exception. Without it, the node raises that."""
         self._ready: list[tuple[int, object]] = []
         """The requests that can go on, each with the value that its `yield` returns."""
         self._deadlines: dict[int, Instant] = {}
@@ -139,6 +141,12 @@ class RequestDispatcher(DeadlineReporter):
                 return [*effects, self._answer(key, end.value)]
             except MeshError as error:
                 return [*effects, self._answer(key, RequestRefusal.from_error(error))]
+            except Exception as error:  # A procedure only reads, so the node is still sound.
+                if self.on_fault is None:
+                    raise
+                self.on_fault(error)
+                message = "meshd failed while it handled the request; see the daemon's log"
+                return [*effects, self._answer(key, RequestRefusal("internal", message))]
             if not isinstance(step, WaitUntil | WaitForAcceptance):
                 value = self._perform(step, now)
                 self.performed += (PerformedEvent(self.open[key].request, step, value),)

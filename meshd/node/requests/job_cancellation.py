@@ -13,7 +13,7 @@ from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_acceptance import ANSWER_S
 from meshd.node.requests.job_archive import load_job
 from meshd.node.requests.job_lookup import find_job
-from meshd.node.requests.job_ownership import operator_refusal
+from meshd.node.requests.job_ownership import check_own, operator_refusal
 from meshd.node.requests.procedure import Procedure, WaitUntil
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
@@ -30,6 +30,7 @@ def cancel_job(context: RequestContext, request: JobCancellation) -> Procedure[J
     scheduler = context.node.scheduler
     view = find_job(context, request.job)
     name = given_id(view)
+    check_own(context, name, view.row.user)
     if error := operator_refusal(context, view, "cancel"):
         raise error
     if view.row.status is not JobStatus.RUNNING:

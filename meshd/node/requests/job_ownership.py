@@ -25,3 +25,10 @@ def describe_requester(context: RequestContext, by: Requester) -> str:
     if user_name := context.facts.user_names.get(by.user or ""):
         who = f"{user_name} ({who})"
     return f"{who} at {context.names.name_of(by.node)}"
+
+
+def check_own(context: RequestContext, name: str, user: str | None) -> None:
+    """Refuse to change another user's job, which may have taken an id since the guard saw it."""
+    if not context.caller.changes_all and user != context.caller.user:
+        message = f"the capability does not allow this: the job {name} is not yours"
+        raise MeshError("capability-refused", message)

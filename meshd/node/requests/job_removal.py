@@ -19,7 +19,7 @@ from meshd.node.requests.job_archive import load_job, load_jobs
 from meshd.node.requests.job_following import awaited_refusal, readers_refusal
 from meshd.node.requests.job_inspection import REFRESH_S, inspect_job, lists_have_arrived, referral
 from meshd.node.requests.job_lookup import find_results, user_of_job
-from meshd.node.requests.job_ownership import operator_refusal
+from meshd.node.requests.job_ownership import check_own, operator_refusal
 from meshd.node.requests.job_references import check_whole_id
 from meshd.node.requests.procedure import PAUSE, Procedure, WaitUntil
 from meshd.scheduler.jobs.attempts import first_id, output_folder
@@ -51,6 +51,7 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
     if request.outputs and context.caller.is_owner and removals.unrecorded_outputs(name):
         return (yield from _remove_unrecorded(context, name, force=request.force))
     job, view = find_results(context, name)
+    check_own(context, name, user_of_job(context, job))
     if request.outputs and view:
         check_whole_id(name, view)
     folder = output_folder(view.job, view.row) if view and request.outputs else ""
@@ -124,7 +125,11 @@ def _remove_ended(context: RequestContext) -> Procedure[JobsDeleted]:
     for job in sorted(jobs):
         if not context.caller.sees(user_of_job(context, job)):
             continue
-        yield from load_jobs(context, [job])
+        try:
+            yield from load_jobs(context, [job])
+        except MeshError as error:
+            error.message += f" (jobs removed before that: {len(begun):,})"
+            raise
         if not _refusal(context, job, force=False):
             begun.append((yield from _forget(context, job)))
             yield PAUSE

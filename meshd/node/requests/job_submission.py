@@ -48,9 +48,7 @@ _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
 def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[JobAdmitted]:
     """Start a job and answer once it is accepted. Resubmitting it with its id is idempotent."""
     name = JobId(request.job) if request.is_named else None
-    if name is not None and not _JOB_ID.fullmatch(name):
-        message = f"{name!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
-        raise InputError("bad-job-id", message)
+    check_job_id(name)
     spec = decode_spec(request.spec)
     pins = context.node.blobs.pins
     pinned = [cid for cid in dict.fromkeys(spec.cids) if cid in pins]
@@ -93,6 +91,13 @@ def named_jobs(
     earlier = (reuse, outputs_of.job if outputs_of else None)
     ids = [whole_id(context, name) for name in earlier if name]
     return [JobId(job), *ids] if job else ids
+
+
+def check_job_id(name: str | None) -> None:
+    """Raise "bad-job-id" if a user has chosen an invalid id."""
+    if name is not None and not _JOB_ID.fullmatch(name):
+        message = f"{name!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
+        raise InputError("bad-job-id", message)
 
 
 def _submission(context: RequestContext, request: JobSubmission, spec: JobSpec) -> JobSubmitted:

@@ -366,6 +366,13 @@ async def cancellation_by_an_ambiguous_id(mesh):
     return await cancel(mesh)
 
 
+@row("capability-refused", "the job x is not yours")
+async def cancellation_of_a_job_of_another_user(mesh):
+    done(await submit(mesh))
+    mesh.call_as(RequestCaller("reader", is_owner=False, changes_all=False))
+    return await cancel(mesh)
+
+
 @row("not-running", "it was cancelled")
 async def second_cancellation(mesh):
     await cancelled(mesh)
@@ -498,6 +505,13 @@ async def removal_of_a_running_job(mesh):
 @row("unknown-job", "give its whole id")
 async def removal_of_a_job_with_only_a_name(mesh):
     mesh.patch(job_lookup, "_completed", lambda context, prefix, known: prefix)
+    return await remove(mesh)
+
+
+@row("capability-refused", "the job x is not yours")
+async def removal_of_a_job_of_another_user(mesh):
+    done(await submit(mesh))
+    mesh.call_as(RequestCaller("reader", is_owner=False, changes_all=False))
     return await remove(mesh)
 
 

@@ -116,6 +116,17 @@ async def test_a_stalled_node_does_not_time_out_a_job_that_it_accepts(mesh):
     done(answer.outcome)
 
 
+async def test_a_bug_in_a_check_fails_only_its_request_if_the_driver_reports_it(mesh):
+    node = mesh.node("a")
+    mesh.patch("meshd.node.requests.job_cancellation.find_job", lambda *_: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        node.handle(RequestMade(1, JobCancellation("x")), mesh.world.now)
+    faults = []
+    node.requests.on_fault = faults.append
+    effects = node.handle(RequestMade(2, JobCancellation("x")), mesh.world.now)
+    assert refusals(effects) == [(2, "internal")] and len(faults) == 1
+
+
 @pytest.mark.parametrize(
     "event",
     [
