@@ -28,8 +28,6 @@ class RequestCaller(msgspec.Struct, frozen=True):
     """Whether the request covers the objects of every user, and not only the caller's own."""
     abbreviates: bool = True
     """Whether the caller may mean a job by a prefix of its id."""
-    changes_all: bool = True
-    """Whether the caller may cancel and remove the jobs of other users."""
 
     def sees(self, user: str | None) -> bool:
         """Return whether the request covers the objects of a user."""

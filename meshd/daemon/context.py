@@ -95,7 +95,6 @@ class DaemonContext:
             is_owner=principal.is_owner,
             is_client=bool(principal.client),
             sees_all=principal.sees_all,
-            changes_all=not principal.user or "manage" in principal.rights,
         )
 
     @property

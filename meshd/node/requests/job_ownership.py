@@ -29,6 +29,6 @@ def describe_requester(context: RequestContext, by: Requester) -> str:
 
 def check_own(context: RequestContext, name: str, user: str | None) -> None:
     """Refuse to change another user's job, which may have taken an id since the guard saw it."""
-    if not context.caller.changes_all and user != context.caller.user:
+    if not context.caller.sees(user):
         message = f"the capability does not allow this: the job {name} is not yours"
         raise MeshError("capability-refused", message)

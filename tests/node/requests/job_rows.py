@@ -369,7 +369,7 @@ async def cancellation_by_an_ambiguous_id(mesh):
 @row("capability-refused", "the job x is not yours")
 async def cancellation_of_a_job_of_another_user(mesh):
     done(await submit(mesh))
-    mesh.call_as(RequestCaller("reader", is_owner=False, changes_all=False))
+    mesh.call_as(USER)
     return await cancel(mesh)
 
 
@@ -511,7 +511,7 @@ async def removal_of_a_job_with_only_a_name(mesh):
 @row("capability-refused", "the job x is not yours")
 async def removal_of_a_job_of_another_user(mesh):
     done(await submit(mesh))
-    mesh.call_as(RequestCaller("reader", is_owner=False, changes_all=False))
+    mesh.call_as(USER)
     return await remove(mesh)
 
 
