@@ -58,7 +58,7 @@ class DaemonJobClient:
                 log, action.source, spec, id=action.id, strict_ns=strict_ns, user=action.user or ""
             )
             await self._requests.ask(request, self._watcher(log), stored=tuple(spec.cids))
-        self._actions.submitted.setdefault(job, files)
+        self._actions.remember(job, files)
         return job
 
     async def _retry(self, action: Retry) -> str:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import trio
 
 from meshd.core.answers import RequestRefusal
 from protocols.errors import MeshError
-from protocols.types import SECOND, Cid
+from protocols.types import SECOND, Cid, Duration
 from sim.drivers.commands import AwaitAnswer, DaemonGroup, PostRequest, UploadBlob
 from sim.drivers.mesh import Mesh
-from sim.engine.requests import Answer, ClientRequest, PendingRequest, RequestWatcher
+from sim.engine.requests import ClientRequest, PendingRequest, RequestWatcher
 
 
 class DaemonRequests:
@@ -46,15 +47,17 @@ class DaemonRequests:
             log.on_answer(pending, RequestRefusal.from_error(error), self._mesh.now)
             return
         post = PostRequest(pending.number, request, (*stored, *uploaded))
-        pending.patience_ns = await group.execute(post)
-        self._nursery.start_soon(self._follow, group, pending, post)
+        pending.repeat = partial(self._nursery.start_soon, self._repeat, pending, post)
+        await self._post(pending, post)
 
-    async def _follow(self, group: DaemonGroup, pending: PendingRequest, post: PostRequest) -> None:
-        mesh = self._mesh
-        while True:
-            answer: Answer = await group.execute(AwaitAnswer(pending.number))
-            delay_ns = mesh.recorder.requests.on_answer(pending, answer, mesh.now)
-            if delay_ns is None:
-                return
-            await trio.sleep(delay_ns / SECOND)
-            pending.patience_ns = await group.execute(post)
+    async def _post(self, pending: PendingRequest, post: PostRequest) -> None:
+        pending.patience_ns = await self._group_of(post.request.node).execute(post)
+        self._nursery.start_soon(self._await_answer, pending)
+
+    async def _await_answer(self, pending: PendingRequest) -> None:
+        answer = await self._group_of(pending.request.node).execute(AwaitAnswer(pending.number))
+        self._mesh.recorder.requests.on_answer(pending, answer, self._mesh.now)
+
+    async def _repeat(self, pending: PendingRequest, post: PostRequest, delay_ns: Duration) -> None:
+        await trio.sleep(delay_ns / SECOND)
+        await self._post(pending, post)

@@ -31,19 +31,25 @@ class JobActions:
         self._recorder = recorder
         self.submitted: dict[JobId, JobFiles] = {}
         """The files of each job that an action has submitted, by its key in the recorder."""
+        self._keys: dict[str, JobId] = {}
+        """The key of the first job with each id or name."""
+
+    def remember(self, key: JobId, files: JobFiles) -> None:
+        """Note a submitted job, so that later actions can refer to it."""
+        self.submitted.setdefault(key, files)
+        for word in (files.action.name, files.action.id or key, key):
+            self._keys.setdefault(word, key)
 
     def files_for(self, action: Submit) -> JobFiles:
         """Return the files of the job that is submitted next.
 
         Raises:
-            ScenarioError: If the job reuses one that has not been submitted by its node and user.
+            ScenarioError: If the job reuses one that has not been submitted.
         """
         number = len(self._recorder.jobs)
         lineage = Lineage(file_key(action, number))
         if action.reuse:
             earlier = self.submitted[self.key_of(action.reuse)]
-            if (earlier.action.source, earlier.action.user) != (action.source, action.user):
-                raise ScenarioError(f"to reuse {action.reuse!r}, a job needs its `from` and `user`")
             identity = self.log_of(action.reuse).job
             lineage = earlier.lineage.continued(identity, action, lineage.first)
         return JobFiles(action, number, lineage)
@@ -72,7 +78,9 @@ class JobActions:
                 body = JobDeletion(job, action.outputs)
         subject = f"`{action.__struct_config__.tag}` of {action.job}"
         patience_ns = round(submit.deadline_s * SECOND)
-        return ClientRequest(node or submit.source, body, subject, patience_ns=patience_ns)
+        return ClientRequest(
+            node or submit.source, body, subject, patience_ns=patience_ns, needs=(job,)
+        )
 
     def expect_attempt(self, action: Retry, now: Instant) -> tuple[str, JobLog]:
         """Prepare the recorder for the next attempt at a job, and return its key and its log.
@@ -106,11 +114,7 @@ class JobActions:
         Raises:
             ScenarioError: If no such job has been submitted yet.
         """
-        keys = {
-            word: key
-            for key, files in reversed(self.submitted.items())
-            for word in (files.action.name, files.action.id or key, key)
-        }
+        keys = self._keys
         if job not in keys:
             hint = did_you_mean(job, list(keys))
             raise ScenarioError(f"no job with the id or name {job!r} has been submitted yet{hint}")

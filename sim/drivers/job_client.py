@@ -67,7 +67,7 @@ class JobClient:
         except MeshError as error:  # Inputs are missing, or do not fit.
             origin = world.host(action.source).id
             key = self._actions.record_unsent(action, origin, error, world.now)
-        self._actions.submitted.setdefault(key, files)
+        self._actions.remember(key, files)
         return key
 
     def _cancel(self, action: Cancel) -> None:
@@ -124,8 +124,11 @@ class _RemovalWatcher(RequestWatcher):
         self._world = world
         self._log = log
         self._states: list[tuple[JobLog, JobRemoval | None]] = []
+        self._is_done = False
 
     def before_event(self, host: Host) -> None:
+        if self._is_done:
+            return
         recorder = self._world.recorder
         latest = _latest_attempt(host, self._log)
         # A restored origin may lack the record of an earlier attempt that its guardians have.
@@ -135,6 +138,7 @@ class _RemovalWatcher(RequestWatcher):
 
     def on_performed(self, host: Host, event: Event) -> None:
         if isinstance(event, JobForgotten):
+            self._is_done = True
             for log, removal in self._states:
                 log.is_removed = True
                 log.removal = removal or log.removal

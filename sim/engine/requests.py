@@ -62,6 +62,10 @@ class ClientRequest(msgspec.Struct, frozen=True):
     user: str = ""
     patience_ns: Duration = JOINING_NS
     """Time for which the request is repeated while its node has not heard of all others."""
+    submits: str = ""
+    """The identity of the job that the request submits, if it does."""
+    needs: tuple[str, ...] = ()
+    """The identities of the earlier jobs that the node must know to grant the request."""
 
     @property
     def caller(self) -> RequestCaller:
@@ -106,6 +110,10 @@ class PendingRequest:
     patience_ns: Duration = 0
     """The result of `ClientRequest.patience_at` when the request was last sent."""
     blobs: Mapping[Cid, Content] = field(default_factory=dict)
+    repeat: Callable[[Duration], None] = lambda delay_ns: None
+    """The driver's function that sends the request again after a delay."""
+    dependents: list[PendingRequest] = field(default_factory=list)
+    """The requests that are repeated as soon as this submission has its final answer."""
 
 
 class RequestLog:
@@ -114,31 +122,38 @@ class RequestLog:
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
         self._numbers = count()
+        self._submissions: dict[str, PendingRequest] = {}
+        """The submissions without a final answer, by the identities of their jobs."""
         self._repeated: dict[int, str] = {}
         """The latest refusal of each request that is being repeated, as a warning."""
 
     def open(
         self, request: ClientRequest, watcher: RequestWatcher | None, now: Instant
     ) -> PendingRequest:
-        return PendingRequest(next(self._numbers), request, watcher or RequestWatcher(), now)
+        pending = PendingRequest(next(self._numbers), request, watcher or RequestWatcher(), now)
+        if request.submits:
+            self._submissions[request.submits] = pending
+        return pending
 
-    def on_answer(self, pending: PendingRequest, answer: Answer, now: Instant) -> Duration | None:
-        """Return the delay after which to repeat a request, or None if the answer is final."""
+    def on_answer(self, pending: PendingRequest, answer: Answer, now: Instant) -> None:
+        """Have a request repeated if it has come too early, or else take its answer as final."""
         request = pending.request
         what = f"{request.subject} at {request.node}"
         if isinstance(answer, RequestRefusal):
             reason = f"{answer.code}: {answer.message}"
-            if self._is_too_early(pending, answer, now):
+            if self._plan_repeat(pending, answer, now):
                 self._repeated[pending.number] = f"{what} has been refused so far: {reason}"
                 pending.watcher.on_repeat(answer)
-                return min(max((now - pending.made_at) // 10, REPEAT_MIN_NS), REPEAT_MAX_NS)
+                return
             self._warn(f"{what}: {reason}")
         elif not isinstance(answer, JobAdmitted):  # A job's outcome has its own warnings.
             for warning in answer.warnings:
                 self._warn(f"{what}: {warning}")
         self._repeated.pop(pending.number, None)
+        self._submissions.pop(request.submits, None)
         pending.watcher.on_answer(answer)
-        return None
+        for dependent in pending.dependents:
+            dependent.repeat(0)
 
     def unsettled(self) -> list[str]:
         """Return a warning about the requests that are still being repeated, if there are any."""
@@ -146,10 +161,18 @@ class RequestLog:
         more = f" (and {others:,} more requests)" if others else ""
         return [self._repeated[min(self._repeated)] + more] if self._repeated else []
 
-    def _is_too_early(self, pending: PendingRequest, refusal: RequestRefusal, now: Instant) -> bool:
-        if refusal.code == "unknown-job":  # An earlier request may still submit that job.
-            return any(number < pending.number for number in self._repeated)
-        return refusal.code in JOINING_CODES and now < pending.made_at + pending.patience_ns
+    def _plan_repeat(self, pending: PendingRequest, refusal: RequestRefusal, now: Instant) -> bool:
+        """Arrange to repeat a request whose refusal may not last, and return whether it is one."""
+        age_ns = now - pending.made_at
+        if refusal.code in JOINING_CODES and age_ns < pending.patience_ns:
+            pending.repeat(min(max(age_ns // 10, REPEAT_MIN_NS), REPEAT_MAX_NS))
+            return True
+        for job in pending.request.needs if refusal.code == "unknown-job" else ():
+            submission = self._submissions.get(job)
+            if submission is not None and submission.number < pending.number:
+                submission.dependents.append(pending)
+                return True
+        return False
 
 
 class _EventLoop(Protocol):
@@ -199,6 +222,7 @@ class NodeRequests:
         """
         pending = self._log.open(request, watcher, self._loop.now)
         pending.blobs = blobs or {}
+        pending.repeat = lambda delay_ns: self._loop.call_after(delay_ns, self._send, pending)
         self._loop.call_after(0, self._send, pending)
 
     def _send(self, pending: PendingRequest) -> None:
@@ -257,5 +281,4 @@ class NodeRequests:
 
     def _settle(self, host: Host, pending: PendingRequest, answer: Answer) -> None:
         self.on_answer(host, pending.number, answer)
-        if delay_ns := self._log.on_answer(pending, answer, self._loop.now):
-            self._loop.call_after(delay_ns, self._send, pending)
+        self._log.on_answer(pending, answer, self._loop.now)

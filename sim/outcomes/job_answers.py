@@ -72,7 +72,9 @@ def submission_of(
         identity=log.job if id else None,
     )
     subject = f"`submit` of {body.job}"
-    return ClientRequest(node, body, subject, user, round(spec.deadline_s * SECOND))
+    earlier = (spec.reuse or "", spec.outputs_of.job if spec.outputs_of else "")
+    needs = tuple(filter(None, earlier))
+    return ClientRequest(node, body, subject, user, round(spec.deadline_s * SECOND), log.job, needs)
 
 
 def with_prediction(body: UserRequest, context: RequestContext, sky: Sky | None) -> UserRequest:

@@ -54,6 +54,20 @@ def test_a_chain_is_repeated_until_its_worker_has_joined() -> None:
     assert outcome.warnings == ()
 
 
+def test_only_requests_about_a_repeated_job_wait_for_it_and_they_follow_it_at_once() -> None:
+    jobs = [JOB | {"on": "b", "estimate_s": 0.01}, JOB | {"shards": 0, "outputs_of": "nothing"}]
+    timeline = [{"do": "cancel", "at": "1s"}, {"do": "start", "nodes": "b", "at": "9s"}]
+    outcome = run_in("full", ASLEEP | {"duration": "30s", "jobs": jobs, "timeline": timeline})
+    cancelled, refused = outcome.jobs
+    assert cancelled.status == "cancelled"
+    assert (refused.code, refused.ended_at) == ("unknown-job", outcome.start)
+
+
+def test_the_node_refuses_the_reuse_of_another_users_job() -> None:
+    jobs = [JOB, JOB | {"reuse": "job", "user": "ada", "at": "2s"}]
+    assert run_in("full", PAIR | {"jobs": jobs}).jobs[1].code == "not-reusable"
+
+
 def test_a_submission_is_repeated_only_until_its_deadline() -> None:
     jobs = [JOB | {"on": "b", "deadline_s": 3.0}, JOB | {"on": "b"}]
     outcome = run_in("full", ASLEEP | {"jobs": jobs})

@@ -168,7 +168,11 @@ def test_verification_reuses_only_verified_results(mesh):
     assert mesh.run(mesh.spec("xYZ")) == []
 
 
-def test_one_user_does_not_get_the_results_of_another(mesh):
+def test_one_user_does_not_get_the_results_of_another(mesh, monkeypatch):
+    # A node refuses such a request. This checks the second defence, in its coordinator.
+    monkeypatch.setattr(
+        "meshd.node.requests.job_admission.resolve_reuse", lambda _, spec, job: spec
+    )
     mesh.run(mesh.spec(), user="ann")
     assert mesh.run(mesh.spec(), user="bob") == ALL
 
