@@ -58,6 +58,8 @@ def ls(
 ) -> None:
     """List the jobs submitted to this daemon, newest first.
 
+    Archived jobs are listed only among the newest 1,024 matches, unless --limit asks for more.
+
     Example: meshd job ls --status failed --since 2h
     """
     rows = list_jobs(Client(home), status or (), name=name, user=user, since=since, limit=limit)

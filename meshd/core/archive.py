@@ -30,4 +30,4 @@ class RowsRead:
     """The answer to a `ReadRows`."""
 
     rows: tuple[tuple[str, bytes | None], ...]
-    """Each key in the order of the request, with its value, or None if it is absent or damaged."""
+    """Each key in the order of the request, with its value: None if absent, empty if damaged."""

@@ -303,9 +303,9 @@ class Driver:
         self.post(RequestMade(key, body, caller, facts))
         outcome = None
         while outcome is None:
-            with trio.move_on_after(STORE_TIMEOUT_S):
+            with trio.move_on_after(STORE_TIMEOUT_S) as timeout:
                 outcome = await answers.receive()
-            if outcome is None:
+            if timeout.cancelled_caught:
                 self._check_stored()
         # A timeout says too little if a blocked store has held back what the request changed.
         if isinstance(outcome, RequestResult) or outcome.code in _UNDECIDED:
@@ -581,9 +581,12 @@ class Driver:
     async def _read_for_node(self, keys: tuple[str, ...]) -> None:
         """Answer a `ReadRows`, retrying for as long as the store is blocked."""
         while True:
-            with suppress(StoreBlocked):
+            try:
                 return self.post(await self.read_rows(keys))
-            await trio.sleep(RETRY_COMMIT_S)
+            except StoreBlocked:
+                await trio.sleep(RETRY_COMMIT_S)
+            except MeshError:  # A peer can cause this read, and the node reports the damage.
+                return self.post(RowsRead(tuple((key, b"") for key in keys)))
 
     async def _run_disk_loop(self) -> None:
         """Run the loop that reads, writes and hashes blobs in a thread, one batch at a time."""

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 import msgspec
 import trio
@@ -74,6 +74,9 @@ from sim.scenario.hardware import Storage, computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_file, stored_job
+
+if TYPE_CHECKING:
+    from trio_typing import TaskStatus
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
@@ -287,7 +290,7 @@ class LocalDaemonGroup:
         store = partial(_store, self._running(command.action.source))
         return stored_job(seed, command.action, command.number, store, self._ids.__getitem__)
 
-    async def _request(self, command: PostRequest, task_status: trio.TaskStatus[Duration]) -> None:
+    async def _request(self, command: PostRequest, task_status: TaskStatus[Duration]) -> None:
         """Post a request, and keep its answer for `AwaitAnswer`."""
         request = command.request
         posted = self._posted[command.number] = _PostedRequest(request.node)

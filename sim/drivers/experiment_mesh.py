@@ -171,7 +171,7 @@ class ExperimentMesh(MeshObserver):
         until = self._runner.scenario.end if within is None else self.now + _ns(within)
         return await self._transfers.next_arrival(until, of)
 
-    async def do(self, action: str | Mapping[str, Any] | Action, **keys: Any) -> str:
+    async def do(self, /, action: str | Mapping[str, Any] | Action, **keys: Any) -> str:
         """Perform any action of the timeline, such as `do("cut", between=["a", "b"])`.
 
         Args:
@@ -257,19 +257,19 @@ class ExperimentMesh(MeshObserver):
                 scenario, topology, str(region), radius_km, self.now, self._runner.warn_at_line
             )
 
-    async def start(self, *nodes: str, **keys: Any) -> None:
+    async def start(self, /, *nodes: str, **keys: Any) -> None:
         """Start nodes that the scenario lists in `node.asleep`."""
         await self._do_to("start", nodes, keys)
 
-    async def kill(self, *nodes: str, **keys: Any) -> None:
+    async def kill(self, /, *nodes: str, **keys: Any) -> None:
         """Crash nodes, which lose all state that is not on disk."""
         await self._do_to("kill", nodes, keys)
 
-    async def restart(self, *nodes: str, **keys: Any) -> None:
+    async def restart(self, /, *nodes: str, **keys: Any) -> None:
         """Restart crashed nodes from the state on their disks."""
         await self._do_to("restart", nodes, keys)
 
-    async def partition(self, *nodes: str, **keys: Any) -> None:
+    async def partition(self, /, *nodes: str, **keys: Any) -> None:
         """Silently drop all frames between the given nodes and the other nodes, until `heal`."""
         await self._do_to("partition", nodes, keys)
 
@@ -277,23 +277,23 @@ class ExperimentMesh(MeshObserver):
         """End every partition, outage and cut."""
         await self.do("heal")
 
-    async def outage(self, *nodes: str, **keys: Any) -> None:
+    async def outage(self, /, *nodes: str, **keys: Any) -> None:
         """Isolate each given node from all other nodes, until `restore` or `heal`."""
         await self._do_to("outage", nodes, keys)
 
-    async def restore(self, *nodes: str, **keys: Any) -> None:
+    async def restore(self, /, *nodes: str, **keys: Any) -> None:
         """End the outage of nodes that `outage` has isolated."""
         await self._do_to("restore", nodes, keys)
 
-    async def cut(self, a: str, b: str, **keys: Any) -> None:
+    async def cut(self, /, a: str, b: str, **keys: Any) -> None:
         """Silently drop all frames on the link between two nodes, until `mend` or `heal`."""
         await self.do("cut", between=(a, b), **keys)
 
-    async def mend(self, a: str, b: str, **keys: Any) -> None:
+    async def mend(self, /, a: str, b: str, **keys: Any) -> None:
         """End the cut between two nodes."""
         await self.do("mend", between=(a, b), **keys)
 
-    async def skew(self, *nodes: str, by: TimeSpan, **keys: Any) -> None:
+    async def skew(self, /, *nodes: str, by: TimeSpan, **keys: Any) -> None:
         """Offset the clocks of nodes from the true time.
 
         Args:
@@ -302,7 +302,7 @@ class ExperimentMesh(MeshObserver):
         """
         await self._do_to("skew", nodes, {"by": by, **keys})
 
-    async def reboot(self, *nodes: str, by: TimeSpan, **keys: Any) -> None:
+    async def reboot(self, /, *nodes: str, by: TimeSpan, **keys: Any) -> None:
         """Crash nodes and restart them with a wrong clock. With `lasting`, it is set right later.
 
         Args:
@@ -311,11 +311,11 @@ class ExperimentMesh(MeshObserver):
         """
         await self._do_to("reboot", nodes, {"by": by, **keys})
 
-    async def flip_bit(self, *nodes: str, **keys: Any) -> None:
+    async def flip_bit(self, /, *nodes: str, **keys: Any) -> None:
         """Flip one bit of a stored blob on each node, which the keys `blob` and `name` select."""
         await self._do_to("flip-bit", nodes, keys)
 
-    async def renew(self, source: str, *nodes: str, **keys: Any) -> None:
+    async def renew(self, /, source: str, *nodes: str, **keys: Any) -> None:
         """Renew the certificates of nodes over the mesh, as `meshd operator renew` does.
 
         Args:
@@ -419,7 +419,7 @@ class ExperimentMesh(MeshObserver):
         post = partial(self.post, *ends, lifetime=lifetime)
         return await self._transfers.start(ends, _plain(size_bytes), _ns(lifetime), post)
 
-    async def submit(self, source: str, sink: str, **spec: Any) -> str:
+    async def submit(self, /, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
 
         Args:
@@ -458,7 +458,7 @@ class ExperimentMesh(MeshObserver):
         keys = {"name": name, "size_bytes": size_bytes, "urgent": urgent}
         return bool(await self.do("publish", source=node, **keys))
 
-    async def publish_sky(self, node: str, *files: str, **keys: Any) -> None:
+    async def publish_sky(self, /, node: str, *files: str, **keys: Any) -> None:
         """Publish a version of the sky, as `meshd elements --publish` does.
 
         The sites that it adds are in `names` at once. Their nodes start when it takes effect.
@@ -474,7 +474,7 @@ class ExperimentMesh(MeshObserver):
         await self.do("publish-sky", source=node, files=files, **keys)
 
     async def standing(
-        self, source: str, pattern: str, on: str | Sequence[str] = "", **spec: Any
+        self, /, source: str, pattern: str, on: str | Sequence[str] = "", **spec: Any
     ) -> str:
         """Start a standing job, which runs on each file that some nodes publish from now on.
 

@@ -46,10 +46,10 @@ UNDECIDED_CODES = ("time-out", "outcome-unknown", "not-durable")
 """The codes of the answers that leave open whether a request has taken effect."""
 
 SOURCE_DOWN = RequestRefusal("source-down", "the node is not running")
-"""What a client concludes if it cannot reach its node."""
+"""The outcome for a client that cannot reach its node."""
 
 NO_ANSWER = RequestRefusal("outcome-unknown", "the node stopped before it answered")
-"""What a client concludes if its node crashes. The request may have taken effect."""
+"""The outcome for a client whose node crashes. The request may have taken effect."""
 
 
 class ClientRequest(msgspec.Struct, frozen=True):

@@ -19,12 +19,14 @@ from meshd.core import (
     Note,
     Persist,
     ReleaseBlob,
+    RowsRead,
     RunShard,
     SendFrame,
 )
 from meshd.daemon.delayed_acks import ACK_DELAY_NS, DELAYED_ACKS_MAX
 from meshd.daemon.driver import INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Driver, NodePorts
 from meshd.node.node import Node, NodeConfig
+from protocols.errors import MeshError
 from protocols.forward import Accepted, Packet
 from protocols.priority import Priority
 from protocols.types import SECOND, Instant, LinkId, NodeId, PacketId
@@ -160,6 +162,16 @@ async def test_a_read_sees_the_rows_that_wait_for_a_blocked_store() -> None:
         read = await driver.read_rows(("a", "b", "c"))
         assert read.rows == (("a", b"1"), ("b", b"2"), ("c", None))
         nursery.cancel_scope.cancel()
+
+
+async def test_a_read_of_a_damaged_database_is_answered_and_ends_no_daemon(monkeypatch) -> None:
+    async def fail(keys):
+        raise MeshError("store-failed", "the database is malformed")
+
+    driver = new_driver()
+    monkeypatch.setattr(driver, "read_rows", fail)
+    await driver._read_for_node(("job/a",))
+    assert RowsRead((("job/a", b""),)) in driver.unhandled
 
 
 async def test_rows_are_committed_in_the_order_of_their_events() -> None:

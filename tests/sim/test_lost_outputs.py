@@ -9,6 +9,7 @@ from msgspec import UNSET
 
 from meshd.core import FileRemoved, JobForgotten, JobInspected, JobRetried
 from meshd.node.output_survey import known_files
+from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.replicated_rows import end_of, end_row
 from meshd.scheduler.jobs.states import JobRow, JobStatus
 from protocols.features import V6
@@ -16,6 +17,8 @@ from protocols.files import DiscardOutputs
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND
 from sim.engine.modelled_shards import VARYING
+from sim.scenario.actions import Submit
+from sim.world import submit_job
 from tests.sim.file_worlds import own, passes, publish
 from tests.sim.sample_worlds import cabled
 
@@ -91,6 +94,26 @@ def test_a_holder_that_returns_discards_what_a_retry_has_made_again():
     assert retry(world, job) == (0,)
     reboot(world, "a")
     reboot(world, first)
+    assert holders(world) == list({"b", "c"} - {first})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_holder_discards_its_superseded_outputs_of_an_archived_job(monkeypatch, restarts):
+    monkeypatch.setattr(archive, "RECENT_JOBS_MAX", 3)
+    world, job = started(on="bc")
+    (first,) = holders(world)
+    world.kill(first)
+    world.run_for(MINUTE)
+    assert retry(world, job) == (0,)
+    for _ in range(4):
+        submit_job(world, Submit(source="a", sink="a", shards=1))
+        world.run_for(10 * SECOND)
+    assert len(world.node("a").scheduler.archive.stubs.named(job)) == 2
+    if restarts:
+        reboot(world, "a")
+    reboot(world, first)
+    world.run_for(MINUTE)
     assert holders(world) == list({"b", "c"} - {first})
 
 

@@ -103,7 +103,7 @@ class Store:
             ) from error
 
     async def read(self, keys: tuple[str, ...]) -> dict[str, bytes]:
-        """Return the committed rows with these keys, except those that fail their checksums.
+        """Return the committed rows with these keys. One that fails its checksum is empty.
 
         Raises:
             StoreBlocked: The read can be retried.
@@ -214,8 +214,8 @@ def _select(connection: sqlite3.Connection, keys: tuple[str, ...]) -> dict[str, 
         some = keys[at : at + _VARIABLES_MAX]
         marks = ",".join("?" * len(some))
         for key, value, checksum in connection.execute(f"{query} ({marks})", some).fetchall():
-            if value is not None and checksum in (None, _checksum(key.encode(), value)):
-                rows[key] = value
+            is_sound = value is not None and checksum in (None, _checksum(key.encode(), value))
+            rows[key] = value if is_sound else b""
     return rows
 
 

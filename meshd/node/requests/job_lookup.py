@@ -62,7 +62,8 @@ def whole_id(context: RequestContext, name: str) -> JobId:
     stubs = scheduler.archive.stubs
     job = JobId(name)
     store = scheduler.coordinator.store
-    if stubs.by_name and not (job in store.jobs or store.identities.of(job) or stubs.named(job)):
+    is_known = job in store.jobs or job in scheduler.sink.by_job or store.identities.of(job)
+    if stubs.by_name and not (is_known or stubs.named(job) or scheduler.named(job)):
         with suppress(MeshError):  # The lookup that follows raises it again.
             return _completed(context, name, ())
     return job

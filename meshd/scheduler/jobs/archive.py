@@ -74,15 +74,16 @@ class JobArchive:
     def restore(self, rows: _Rows) -> _Rows:
         """Archive all but the latest ended jobs at a start, and return the rows of the others."""
         needed = {job for job, _ in INQUIRY_ROW.read(rows)}
-        ended: list[tuple[int, JobId]] = []
+        ended: list[tuple[bool, int, JobId]] = []
         for name, row in JOB_ROW.read(rows):
             if row.status is JobStatus.RUNNING:
                 needed.update(earlier_jobs(row))
             elif _can_be_archived(JobId(name), row):
-                ended.append((row.ended_at, JobId(name)))
+                # `OutputDisposal` must see the retries that may have superseded outputs.
+                ended.append((bool(row.retry_of and row.spec.publish), row.ended_at, JobId(name)))
         # Decoding twice is cheaper than having all records in memory at once.
         values = dict(rows)
-        for _, name in sorted(ended)[:-RECENT_JOBS_MAX]:
+        for _, _, name in sorted(ended)[:-RECENT_JOBS_MAX]:
             if parse_id(name).first not in needed:
                 self.stubs.add(name, JOB_ROW.decode(values[JOB_ROW.prefix + name]))
                 for key in self.keys_of(name):
@@ -236,7 +237,7 @@ def stored_view(name: JobId, read: RowsRead, me: NodeId) -> JobView | None:
     head, *others = (value for _, value in read.rows)
     with suppress(*UNREADABLE):
         row = JOB_ROW.decode(head or b"")
-        shards = tuple(SHARD_ROW.decode(value) if value else ShardRow() for value in others)
+        shards = tuple(ShardRow() if value is None else SHARD_ROW.decode(value) for value in others)
         return JobView(name, row, row.current_sink(me), shards)
     return None
 

@@ -1,4 +1,4 @@
-"""What a restored node knows so far of its unfinished jobs."""
+"""The state of a restored node's inquiries about its unfinished jobs."""
 
 from __future__ import annotations
 

@@ -36,13 +36,13 @@ async def test_rows_are_there_after_reopening(path: Path) -> None:
     assert Store(path).load() == (("a", b"11"), ("c", b"\x00"))
 
 
-async def test_a_read_leaves_out_absent_and_damaged_rows(path: Path) -> None:
+async def test_a_read_tells_absent_rows_from_damaged_ones(path: Path) -> None:
     store = Store(path)
     rows = {f"k{number}": b"%d" % number for number in range(300)}
     await store.commit([*rows.items(), ("damaged", b"1"), ("other", b"2")])
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("UPDATE rows SET checksum = checksum + 1 WHERE key = 'damaged'")
-    assert await store.read((*rows, "damaged", "absent")) == rows
+    assert await store.read((*rows, "damaged", "absent")) == rows | {"damaged": b""}
 
 
 async def test_later_rows_of_a_key_win_within_one_commit(path: Path) -> None:

@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.coordinator.stubs import JobStubs
 from meshd.scheduler.jobs.guardian import replicator
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.outputs.folders import enclosing_folder
 from meshd.scheduler.jobs.states import JOB_ROW, JobRow, JobStatus
 from protocols.jobspec import JobSpec, OutputsOf, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId, NodeId
@@ -328,3 +329,24 @@ def test_the_removal_of_all_ended_jobs_empties_the_archive() -> None:
     assert len(ask(world, JobDeletion(None)).jobs) == 4
     assert not any(key.startswith(JOB_ROW.prefix) for key in world.host("a").rows)
     assert not archived(world) and not world.node("b").scheduler.sink.rows
+
+
+def test_a_job_with_a_damaged_shard_row_does_not_come_back_without_that_shard() -> None:
+    world = ring("ab")
+    job = run(world)
+    push_out(world)
+    _, shard_key = world.node("a").scheduler.archive.keys_of(job)
+    world.host("a").disk.apply([(shard_key, b"")])
+    load(world, job)
+    assert world.node("a").scheduler.find(job) is None
+    assert world.recorder.notes["job-forgotten"] == 1
+
+
+def test_the_folder_of_an_archived_job_stays_reserved() -> None:
+    world = ring("ab")
+    job = run(world, publish="tiles")
+    push_out(world)
+    scheduler = world.node("a").scheduler
+    assert job in archived(world)
+    assert enclosing_folder(f"tiles/{job}/shard-0", scheduler) == f"tiles/{job}"
+    assert enclosing_folder(f"maps/{job}/shard-0", scheduler) == ""

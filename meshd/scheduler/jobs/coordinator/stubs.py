@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from zlib import crc32
 
 import msgspec
 
@@ -24,7 +25,15 @@ class JobStub(msgspec.Struct, frozen=True, gc=False):
     submitted_at: Instant
     rows: int
     """Number of shards and their copies, each of which may have a stored row."""
-    publishes: bool
+    folder_crc: int | None
+    """The checksum of the job's `publish`, or None if it has none."""
+
+    @property
+    def publishes(self) -> bool:
+        return self.folder_crc is not None
+
+    def publishes_in(self, folder: str) -> bool:
+        return self.folder_crc == crc32(folder.encode())
 
     @classmethod
     def from_row(cls, row: JobRow) -> JobStub:
@@ -35,7 +44,7 @@ class JobStub(msgspec.Struct, frozen=True, gc=False):
             status=row.status,
             submitted_at=row.submitted_at,
             rows=len(row.spec.shards) + len(row.copies),
-            publishes=bool(row.spec.publish),
+            folder_crc=crc32(row.spec.publish.encode()) if row.spec.publish else None,
         )
 
 

@@ -149,6 +149,8 @@ class OutputDisposal:
 
     def _reconcile(self, job: JobId, now: Instant) -> list[Effect]:
         """Ask each holder of superseded files to discard a page of them, and to send its list."""
+        if self._scheduler.archive.lacks([job]):
+            return [*self.retries.send(job, (), None, now), *self._scheduler.archive.load([job])]
         view = self._scheduler.find(job)
         view = view and self._scheduler.latest_attempt(first_id(view))
         if view is None or view.job != job:

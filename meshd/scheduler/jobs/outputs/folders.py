@@ -37,6 +37,8 @@ def folder_fault(folder: str) -> str:
 
 
 def _names_job(scheduler: Scheduler, prefix: str, part: str) -> bool:
-    views = scheduler.named(JobId(parse_id(part).stem))
-    publishers = (view for view in views if view.row.spec.publish == prefix)
-    return any("@" in part or part == (view.row.retry_of or view.job) for view in publishers)
+    job = JobId(parse_id(part).stem)
+    stubs = scheduler.archive.stubs
+    publishers = [view.job for view in scheduler.named(job) if view.row.spec.publish == prefix]
+    publishers += [name for name in stubs.named(job) if stubs.by_name[name].publishes_in(prefix)]
+    return any("@" in part or part == parse_id(name).first for name in publishers)
