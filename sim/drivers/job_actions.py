@@ -1,4 +1,4 @@
-"""What a simulated client remembers of its jobs, and the requests that it makes about them."""
+"""The jobs that a simulated client remembers, and the requests that it makes about them."""
 
 from __future__ import annotations
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from meshd.core import JobCancelled, JobForgotten, JobSubmitted, JobsWanted
 from meshd.core.job_requests import JobDeletion, JobRetry, JobSubmission
+from meshd.core.requests import NODE_OWNER
 from meshd.core.storage import Retention
 from meshd.node.restore import declare_restored
 from meshd.scheduler.jobs import archive
@@ -297,7 +298,8 @@ def test_an_archived_job_can_be_reused_followed_and_removed() -> None:
     assert not is_stored(world, job) and not any(job in name for name in files)
 
 
-def test_a_retry_follows_the_latest_archived_attempt() -> None:
+def test_a_retry_follows_the_latest_archived_attempt(monkeypatch) -> None:
+    monkeypatch.setattr(ClientRequest, "caller", NODE_OWNER)  # The owner may abbreviate an id.
     world = ring("ab")
     job = run(world, "nightly", estimate_s=30.0)
     attempt = job
