@@ -10,6 +10,7 @@ import typer
 
 from meshd.base.intake.places import split_places
 from meshd.base.intake.text import Document, decode
+from meshd.base.names import some_names
 from meshd.cli.output import Columns, Home, Json, print_fields, print_records, print_table
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
@@ -262,8 +263,7 @@ def _effect_fields(effects: dict[str, Any]) -> list[tuple[str, object]]:
 
 
 def _names(names: list[str]) -> str:
-    more = len(names) - NAMES_SHOWN
-    return ", ".join(names[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
+    return some_names(names, NAMES_SHOWN)
 
 
 def _print_listing(answer: dict[str, Any]) -> None:

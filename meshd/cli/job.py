@@ -19,6 +19,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
+from meshd.base.names import some_names
 from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_ls import describe_status
@@ -377,8 +378,7 @@ def _print_excluded(rows: list[dict[str, Any]], everyone: bool) -> None:
     for row in rows:
         names.setdefault(row["why"], []).append(row["name"])
     for reason, nodes in names.items():
-        more = f" and {len(nodes) - 3} more" if len(nodes) > 3 else ""
-        print_status(f"{', '.join(nodes[:3])}{more}: {reason}")
+        print_status(f"{some_names(nodes, 3)}: {reason}")
 
 
 def show(job: JobName, home: Home = None, json: Json = False) -> None:

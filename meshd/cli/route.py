@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.intake.places import split_places
+from meshd.base.names import some_names
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
@@ -280,8 +281,7 @@ def _conclude(answers: list[dict[str, Any]], options: dict[str, Any]) -> None:
 def _print_absent(sites: list[str]) -> None:
     """Say that a daemon's route is only predicted, if it crosses sites that have no node."""
     if sites:
-        more = f" and {len(sites) - ABSENT_MAX:,} more" if len(sites) > ABSENT_MAX else ""
-        names = ", ".join(sites[:ABSENT_MAX]) + more
+        names = some_names(sites, ABSENT_MAX)
         print_status(f"this is only predicted, because there is no known node at {names}")
 
 

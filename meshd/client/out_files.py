@@ -6,6 +6,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from meshd.base.names import some_names
 from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.folder_archive import unpack
@@ -42,7 +43,7 @@ def unreported_error(rows: list[dict[str, Any]]) -> MeshError | None:
     shards = [str(row["shard"]) for row in programs if row.get("files_cid") is None]
     if not shards:
         return None
-    named = ", ".join(shards[:10]) + (f" and {len(shards) - 10} more" if len(shards) > 10 else "")
+    named = some_names(shards)
     return MeshError(
         "out-files-lost",
         f"any files in out/ of {'shard' if len(shards) == 1 else 'shards'} {named} were discarded, "

@@ -11,6 +11,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from meshd.base.names import some_names
 from meshd.core.trust.certificates import is_same_grant, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.context import DaemonContext
@@ -116,6 +117,5 @@ def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
     names = sorted(map(context.names.name_of, filter(is_refused, others)))
     if not names:
         return []
-    more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
-    shown = ", ".join(names[:SHOWN_MAX]) + more
+    shown = some_names(names, SHOWN_MAX)
     return [f"these nodes show no trusted certificate and will be refused: {shown}"]

@@ -13,6 +13,7 @@ from pathlib import Path
 import numpy as np
 
 from meshd.base.intake.no_readings import NoReading, SkippedRows, doubtful_values, is_sentinel
+from meshd.base.names import some_names
 from meshd.host.adapters.user_files import read_user_text, warn_once
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
@@ -111,8 +112,7 @@ def _only_file(folder: Path, names: list[str], *patterns: str) -> str:
 
 
 def _listed(names: list[str]) -> str:
-    more = f" and {len(names) - _NAMED_MAX:,} more" if len(names) > _NAMED_MAX else ""
-    return ", ".join(names[:_NAMED_MAX]) + more
+    return some_names(names, _NAMED_MAX)
 
 
 def _read_table(path: Path) -> LinkTrace:

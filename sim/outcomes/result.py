@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from meshd.base.names import some_names
 from protocols.types import SECOND
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
 from sim.outcomes.load import Congestion
@@ -281,8 +282,7 @@ def whole_share(result: RunResult) -> str:
 
 
 def _few(names: tuple[str, ...]) -> str:
-    more = f" and {len(names) - 4} more" if len(names) > 4 else ""
-    return ", ".join(names[:4]) + more
+    return some_names(names, 4)
 
 
 def _spread(result: RunResult, time: str, unit: str, ranks: Iterable[str] = RANKS) -> str:

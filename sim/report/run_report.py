@@ -9,7 +9,7 @@ from __future__ import annotations
 from html import escape
 from math import isinf, isnan, nan
 
-from meshd.base.names import did_you_mean
+from meshd.base.names import did_you_mean, some_names
 from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
@@ -274,8 +274,7 @@ def _timeline(outcome: Outcome) -> str:
     rows = []
     actions = actions_of(outcome)
     for event in actions[:TIMELINE_MAX]:
-        more = len(event.nodes) - NODES_MAX
-        nodes = ", ".join(event.nodes[:NODES_MAX]) + (f" and {more} more" if more > 0 else "")
+        nodes = some_names(event.nodes, NODES_MAX)
         rows.append(
             (_time(event.at), f"+{_seconds(event.at - outcome.start)} s", event.what, nodes)
         )

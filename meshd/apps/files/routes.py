@@ -22,6 +22,7 @@ from meshd.apps.files.schema import (
     WatchedFolder,
     WatchFolderRequest,
 )
+from meshd.base.names import some_names
 from meshd.core import FileRemoved, FilesWanted
 from meshd.core.health import ProblemOccurred
 from meshd.daemon.api.routes import Operation
@@ -235,8 +236,7 @@ def _warnings(holders: list[FileHolder], fresh_s: float) -> list[str]:
 
 
 def _names(holders: list[FileHolder]) -> str:
-    names = ", ".join(holder.name for holder in holders[:NAMED_MAX])
-    return f"{names} and {len(holders) - NAMED_MAX} more" if holders[NAMED_MAX:] else names
+    return some_names([holder.name for holder in holders], NAMED_MAX)
 
 
 APPLICATIONS = {"files": FilesApi}

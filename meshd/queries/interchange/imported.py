@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 
+from meshd.base.names import some_names
 from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, LightTime, PlanHeader, assemble
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.sky import Kind
@@ -146,8 +147,7 @@ def one_way_cautions(plan: ContactPlan) -> tuple[str, ...]:
 
 def first_few(items: list[str]) -> str:
     """Join the first `LINES_NAMED` items for a warning, and count the remaining ones."""
-    more = f" and {len(items) - LINES_NAMED} more" if len(items) > LINES_NAMED else ""
-    return ", ".join(items[:LINES_NAMED]) + more
+    return some_names(items, LINES_NAMED)
 
 
 def without_overlaps(plan: ContactPlan) -> ContactPlan:
