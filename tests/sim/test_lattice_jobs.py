@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
-from meshd.scheduler.jobs.coordinator import leases, sink_failover
+from meshd.scheduler.jobs.coordinator import deliveries, sink_failover
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
@@ -66,7 +66,7 @@ def test_an_unsplit_job_replaces_a_far_sink_only_if_it_stays_silent(
     monkeypatch: pytest.MonkeyPatch, returns: bool
 ) -> None:
     monkeypatch.setattr(sink_failover, "LOST_NS", 40 * SECOND)
-    monkeypatch.setattr(leases, "DELIVERY_NS", 3 * SECOND)
+    monkeypatch.setattr(deliveries, "DELIVERY_NS", 3 * SECOND)
     world, names = mesh(ONE_RING)
     sink = world.host(names[4]).id
     job = submit(world, names[0], names[4], shards=4)

@@ -40,6 +40,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     },
     **{word: [{"do": word, **BRIEFLY}, JOB] for word in ("fill-disk", "falsify", "rollback")},
     **{word: [{"do": word, **B}, JOB] for word in ("destroy", "revoke", "fail-commit")},
+    "share-cpu": [JOB, {"do": "share-cpu", **BRIEFLY}],
     "flip-bit": [JOB, {"do": "flip-bit", "nodes": "a", "blob": "program"}],
     "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
     "renew": [{"do": "renew", "from": "a", **B}],
