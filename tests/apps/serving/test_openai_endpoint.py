@@ -14,11 +14,11 @@ import pytest
 from byte_decoder import END, write_byte_decoder
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.apps.serving import chat
 from meshd.apps.serving.model_calls import EncodeText
 from meshd.apps.serving.models.package import package_decoder
 from meshd.apps.serving.schema import EndpointRequest
 from meshd.daemon.daemon import Daemon
+from protocols import abilities
 from tests.apps.serving.serving_daemons import in_thread, serve, star, status_of
 from tests.daemon.conftest import until
 
@@ -154,7 +154,7 @@ async def test_openais_package_uses_the_whole_protocol(
             first.life.cancel()  # This happens when a model is stopped, or is idle for a minute.
             assert (await second.call(EncodeText("ab"))).tokens == (97, 98)
 
-        monkeypatch.setattr(chat, "JOBS_3", "a feature that no node has")
+        monkeypatch.setattr(abilities, "NEWER_MODELS", abilities.Ability("unknown-to-all"))
         await in_thread(partial(said, client))
         for new in ({"response_format": {"type": "json_object"}}, {"extra_body": {"top_k": 2}}):
             with pytest.raises(openai.BadRequestError, match="at a, b; upgrade there"):
