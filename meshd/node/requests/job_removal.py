@@ -121,7 +121,7 @@ def _remove_ended(context: RequestContext) -> Procedure[JobsDeleted]:
         if not scheduler.sink.is_managed(name):
             view = scheduler.find(name)
             jobs.add(first_id(view) if view else parse_id(name).first)
-    begun = []
+    begun: list[_Removal] = []
     for job in sorted(jobs):
         if not context.caller.sees(user_of_job(context, job)):
             continue
