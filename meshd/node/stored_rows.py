@@ -56,6 +56,7 @@ def check_rows(rows: Rows) -> CheckedRows:
 def row_kinds() -> Mapping[str, RowKind[Any]]:
     """Return every kind of row that a node stores, by prefix."""
     import_module("meshd.node.node")  # It imports each machine, and so each declaration.
+    import_module("meshd.scheduler.jobs.ledger")  # A driver keeps the ledger beside its node.
     return DECLARED
 
 

@@ -10,8 +10,10 @@ from meshd.core.answers import RequestRefusal
 from meshd.core.job_requests import JobAdmitted, JobRetry, JobSubmission
 from meshd.core.requests import UserRequest
 from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_admission import decode_spec
 from meshd.orbits.sky import Sky
 from meshd.queries.job_start import predict_start
+from protocols.errors import InputError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Duration, Instant, JobId
 from sim.engine.requests import Answer, ClientRequest, RequestWatcher
@@ -81,7 +83,11 @@ def with_prediction(body: UserRequest, context: RequestContext, sky: Sky | None)
     """Return a submission or a retry with the prediction of its start, and any other unchanged."""
     scheduler = context.node.scheduler
     if isinstance(body, JobSubmission):
-        prediction = predict_start(context, sky, msgspec.msgpack.decode(body.spec, type=JobSpec))
+        try:
+            spec = decode_spec(body.spec)
+        except InputError:
+            return body  # The node refuses it.
+        prediction = predict_start(context, sky, spec)
     elif isinstance(body, JobRetry) and (view := scheduler.latest_attempt(JobId(body.job))):
         prediction = predict_start(context, sky, view.row.spec, view)
     else:

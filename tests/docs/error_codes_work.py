@@ -462,6 +462,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A node has its maximum number of standing jobs, or of one job's waiting files.",
             "Remove a standing job with `meshd standing rm`, or let its program keep up.",
         ),
+        "request-refused": (
+            "A service has too many unanswered requests.",
+            "Ask again after its next turn.",
+        ),
         "services-full": (
             "The daemon has its maximum number of services or models.",
             "Stop one of them.",

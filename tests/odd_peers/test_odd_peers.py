@@ -12,6 +12,7 @@ from msgspec.msgpack import decode, encode
 
 from meshd.core import FrameReceived, SendFrame
 from meshd.core.ports import SET_ASIDE_ROW
+from meshd.node.requests import job_admission
 from meshd.scheduler.jobs import replicated_rows, states
 from meshd.scheduler.jobs.coordinator import coordinator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
@@ -176,7 +177,8 @@ def test_a_job_with_a_new_field_reaches_only_nodes_with_its_feature(
     plain = ("n", "onnx", (ShardSpec(),) * 8)
     assert encode(LaterSpec(*plain)) == encode(JobSpec(*plain))
     assert features.features_of(LaterSpec(*plain)) == set()
-    monkeypatch.setattr(coordinator, "job_specs", msgspec.msgpack.Decoder(LaterSpec))
+    for module in (coordinator, job_admission):
+        monkeypatch.setattr(module, "job_specs", msgspec.msgpack.Decoder(LaterSpec))
     later_row = msgspec.defstruct("LaterRow", [("spec", LaterSpec)], bases=(states.JobRow,))
     for module in (states, replicated_rows):
         monkeypatch.setattr(module, "job_rows", msgspec.msgpack.Decoder(later_row))
@@ -186,6 +188,13 @@ def test_a_job_with_a_new_field_reaches_only_nodes_with_its_feature(
     assert world.job(job).row.status is JobStatus.COMPLETED
     assert {world.name_of(row.holder) for row in world.job(job).rows} == set("ade")
     assert {name for name in "abcde" if world.node(name).scheduler.find(job)} == set("ade")
+
+
+def test_a_simulated_job_with_an_unknown_field_is_refused() -> None:
+    world = with_features("ab")
+    job = world.submit("a", LaterSpec("n", "onnx", (ShardSpec(),), colour="red"))
+    world.run_for(MINUTE)
+    assert world.recorder.jobs[job].refusal[1] == "bad-job"
 
 
 def test_a_field_that_is_added_to_a_job_is_unset_unless_used() -> None:

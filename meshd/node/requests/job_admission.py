@@ -21,6 +21,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
+from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
@@ -41,7 +42,7 @@ _MISSING_MAX = 3
 def decode_spec(data: bytes) -> JobSpec:
     """Decode the job of a request, or raise "bad-job"."""
     try:
-        return msgspec.msgpack.decode(data, type=JobSpec)
+        return job_specs.decode(data)
     except MALFORMED as error:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
 
