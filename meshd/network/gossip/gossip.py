@@ -723,11 +723,16 @@ class Gossip:
             signed = self._publish(*self._unsigned, may_wait=False)  # It is already accepted here.
             self._rows += [each for each in signed if isinstance(each, Persist)]
         node = ready.node
+        self._wants.remove_peer(node)
+        self._wants.add_peer(node, ready.delay_ns)
+        known = self._peers.get(node)
+        if ready.thin_bps and known and (known.link, known.planned) == (ready.link, ready.planned):
+            # This is only a new measurement, and a thin link cannot afford a second opening.
+            known.delay_ns = ready.delay_ns
+            return self._ask(now)
         peer = GossipPeer(node, ready.link, ready.delay_ns, planned=ready.planned)
         self._peers[node] = peer
         self._digests.on_link(now)
-        self._wants.remove_peer(node)
-        self._wants.add_peer(node, ready.delay_ns)
         self._anti_entropy.disconnect(node)
         if self._scope.is_local:  # a suspend of a few minutes outlasts our own TTLs
             self._rows += self._renew(now)

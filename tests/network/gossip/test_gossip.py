@@ -505,3 +505,11 @@ def test_a_node_without_neighbours_wakes_only_to_renew_and_expire_statements() -
         wakes.append((at - T0) // ANTI_ENTROPY_NS)
     assert wakes == [360, 1_800]
     assert known(machine) == {A: 2}
+
+
+def test_a_new_measurement_of_a_thin_link_does_not_open_its_gossip_again() -> None:
+    machine = gossip(A)
+    assert machine.handle(LinkReady(LINK, B, False, 0, 1_200), T0)
+    assert machine.handle(LinkReady(LINK, B, False, 5, 1_300), T0) == []
+    assert machine.tables().peers[B].delay_ns == 5
+    assert machine.handle(LinkReady(LINK + 1, B, False, 5, 1_300), T0)
