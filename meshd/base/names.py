@@ -8,6 +8,7 @@ from __future__ import annotations
 import difflib
 import unicodedata
 from collections.abc import Collection, Iterable, Sequence
+from fnmatch import fnmatchcase
 from itertools import islice
 
 from protocols.errors import NotFound
@@ -82,3 +83,22 @@ def matching_models(text: str, names: Collection[str]) -> list[str]:
     wanted = text.rpartition("/")[2].lower()
     exact = [name for name in names if name.lower() == wanted]
     return exact or [name for name in names if name.lower() == wanted.removesuffix(".onnx")]
+
+
+def matching_nodes(known: Sequence[str], patterns: Iterable[str]) -> tuple[str, ...]:
+    """Return the known names that match any of some names or patterns with `*` and `?`, in order.
+
+    Raises:
+        NotFound: "unknown-site" if a name or pattern matches no node.
+    """
+    by_fold = {fold(name): name for name in known}
+    chosen: set[str] = set()
+    for pattern in patterns:
+        if "*" in pattern or "?" in pattern:
+            matches = {name for name in known if fnmatchcase(name.casefold(), pattern.casefold())}
+        else:
+            matches = {by_fold[fold(pattern)]} if fold(pattern) in by_fold else set()
+        if not matches:
+            raise not_found("unknown-site", "node", pattern, known)
+        chosen |= matches
+    return tuple(name for name in known if name in chosen)

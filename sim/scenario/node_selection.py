@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from fnmatch import fnmatchcase, translate
+from fnmatch import translate
 from itertools import chain
 
-from meshd.base.names import fold, not_found
+from meshd.base.names import matching_nodes, not_found
 from meshd.orbits.sky import Sky
 from protocols.errors import NotFound
 from sim.scenario.actions import NodeSelector
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 
 
 def as_names(names: NodeSelector) -> tuple[str, ...]:
@@ -31,17 +31,8 @@ def select_nodes(known: Sequence[str] | Sky, wanted: NodeSelector, where: str) -
     if isinstance(known, Sky):
         sites = {site for pattern in as_names(wanted) for site in _sites(known, pattern, where)}
         return tuple(known.names[site] for site in sorted(sites))
-    by_fold = {fold(name): name for name in known}
-    chosen: set[str] = set()
-    for pattern in as_names(wanted):
-        if "*" in pattern or "?" in pattern:
-            matches = {name for name in known if fnmatchcase(name.casefold(), pattern.casefold())}
-        else:
-            matches = {by_fold[fold(pattern)]} if fold(pattern) in by_fold else set()
-        if not matches:
-            raise ScenarioError(not_found("unknown-site", "node", pattern, known).message, where)
-        chosen |= matches
-    return tuple(name for name in known if name in chosen)
+    with at_key(where):
+        return matching_nodes(known, as_names(wanted))
 
 
 def _sites(sky: Sky, pattern: str, where: str) -> list[int]:

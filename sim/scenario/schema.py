@@ -7,6 +7,10 @@ from typing import Annotated, Literal, TypeAlias, get_args
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from meshd.base.mesh_tables import Cable as Cable
+from meshd.base.mesh_tables import Hardware as Hardware
+from meshd.base.mesh_tables import LinkRate, Mebibytes, Slots
+from meshd.base.mesh_tables import NodePair as NodePair
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
@@ -23,11 +27,8 @@ from sim.scenario.actions import (
     Positive,
     Submit,
 )
-from sim.scenario.actions.base import Labels
 
 ItemCount: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
-Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
-Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
 LaserPolicy: TypeAlias = Annotated[
     str, Meta(extra_json_schema={"anyOf": [{"enum": [*get_args(Lasers)]}, {"pattern": r"\.py:"}]})
 ]
@@ -35,8 +36,6 @@ LaserPolicy: TypeAlias = Annotated[
 
 `check_names` rejects other values, because msgspec has no union of literals and free text.
 """
-NodePair: TypeAlias = tuple[str, str]
-LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
 Mode: TypeAlias = Literal["full", "flows", "packets", "paths"]
 """The simulation mode, which sets how much of each node the heap driver runs (see modes.py)."""
 WHOLE_MODES = ("full", "flows")
@@ -201,27 +200,6 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return parse_duration(self.certificate_lifetime) if self.certificate_lifetime else 0
 
 
-class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One of the `[[hardware]]` tables, which give some nodes other values than `[node]` does.
-
-    A later table overrides an earlier one. In a lattice, they need `node.whole = "all"`.
-    """
-
-    nodes: NodeSelector
-    """The names or patterns of the nodes that get these values."""
-    slots: Slots | UnsetType = UNSET
-    """Number of shards that each of these nodes can run at a time."""
-    memory_mb: MemorySize | UnsetType = UNSET
-    speed: Positive | UnsetType = UNSET
-    blobs_max_mb: Mebibytes | UnsetType = UNSET
-    files_max_age: str | UnsetType = UNSET
-    files_max_mb: Mebibytes | UnsetType = UNSET
-    results_max_age: str | UnsetType = UNSET
-    results_max_mb: Mebibytes | UnsetType = UNSET
-    labels: Labels | UnsetType = UNSET
-    """The labels by which a job or a service can select these nodes."""
-
-
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `[subset]` table, which selects the satellites of a constellation that run a daemon.
 
@@ -234,22 +212,6 @@ class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The stride: 2 takes every second satellite that matches."""
     count_max: Annotated[int, Meta(ge=1)] = 1_000_000
     """Maximum number of satellites that are selected."""
-
-
-class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A permanent link between two nodes. The first node dials the second.
-
-    Nodes measure the data rate of a cable, because it is not in their contact plan.
-    """
-
-    between: NodePair
-    """The names of the two nodes."""
-    light: str = "5ms"
-    """One-way propagation delay of the cable."""
-    rate_bps: LinkRate | UnsetType = UNSET
-    """Data rate from the first node to the second, in bits per second. Default: 10 Gb/s."""
-    back_rate_bps: LinkRate | UnsetType = UNSET
-    """Data rate from the second node to the first. Default: `rate_bps`."""
 
 
 class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

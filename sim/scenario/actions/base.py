@@ -7,15 +7,17 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from meshd.base.mesh_tables import Label as Label
+from meshd.base.mesh_tables import Labels as Labels
+from meshd.base.mesh_tables import MemorySize as MemorySize
+from meshd.base.mesh_tables import NodeSelector as NodeSelector
+from meshd.base.mesh_tables import Positive as Positive
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     FILE_BYTES_MAX,
     LETTER_BYTES_MAX,
 )
 from protocols.jobspec import RegionSpec
-
-NodeSelector: TypeAlias = str | tuple[str, ...]
-"""One or several node names or wildcard patterns, such as `iridium-4-*`."""
 
 Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
@@ -24,10 +26,6 @@ FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=FILE_BYTES_MAX)]
 BlobSize: TypeAlias = Annotated[int, Meta(ge=1, le=BLOB_BYTES_MAX)]
 RandomDataSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
 """The size of a stream or a served model, whose every byte is generated and kept in memory."""
-MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
-Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
-Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
-Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 Arrivals: TypeAlias = Literal["periodic", "poisson"]
 """The arrival process of a flow: equal gaps, or independent exponential gaps of the same mean."""
 

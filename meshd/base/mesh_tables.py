@@ -1,0 +1,57 @@
+"""The tables that describe a mesh of named members, in a scenario and for `meshd local up`."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+NodeSelector: TypeAlias = str | tuple[str, ...]
+"""One or several node names or wildcard patterns, such as `iridium-4-*`."""
+
+NodePair: TypeAlias = tuple[str, str]
+LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
+Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
+Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
+MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
+Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
+Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
+Positive: TypeAlias = Annotated[float, Meta(gt=0)]
+
+
+class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A permanent link between two nodes. The first node dials the second.
+
+    Nodes measure the data rate of a cable, because it is not in their contact plan.
+    """
+
+    between: NodePair
+    """The names of the two nodes."""
+    light: str = "5ms"
+    """One-way propagation delay of the cable."""
+    rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the first node to the second, in bits per second. Default: 10 Gb/s."""
+    back_rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the second node to the first. Default: `rate_bps`."""
+
+
+class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One of the `[[hardware]]` tables, which give some nodes other values than `[node]` does.
+
+    A later table overrides an earlier one. In a lattice, they need `node.whole = "all"`.
+    """
+
+    nodes: NodeSelector
+    """The names or patterns of the nodes that get these values."""
+    slots: Slots | UnsetType = UNSET
+    """Number of shards that each of these nodes can run at a time."""
+    memory_mb: MemorySize | UnsetType = UNSET
+    speed: Positive | UnsetType = UNSET
+    blobs_max_mb: Mebibytes | UnsetType = UNSET
+    files_max_age: str | UnsetType = UNSET
+    files_max_mb: Mebibytes | UnsetType = UNSET
+    results_max_age: str | UnsetType = UNSET
+    results_max_mb: Mebibytes | UnsetType = UNSET
+    labels: Labels | UnsetType = UNSET
+    """The labels by which a job or a service can select these nodes."""
