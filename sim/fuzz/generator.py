@@ -2,6 +2,32 @@
 
 A new part of the generator must use its own random stream, so that the other parts of each seed's
 scenario stay the same, and so that it occurs independently of them.
+
+The shape of the mesh, the workload and the faults are chosen independently. To save time, only
+meshes of up to seven nodes get a backlog, streams or served models. Nodes may be lost for good, but
+the remaining ones always stay connected.
+
+These kinds of seeds are special:
+
+- One in 16: a lattice.
+- One in 16 (`--passes`): a fleet of up to three satellites without lasers, with orbits of 35 to 240
+  minutes.
+- One fleet in three (`--versions`): up to five versions of the sky, with faults around their
+  publication.
+- Three fleets in four, and one other mesh in eight (`--truth`): wrong passes or clocks, but never a
+  later catalogue.
+- One in 12, except fleets (`--overload`): links of at most 4 Mb/s, which are offered 1.5 to 10
+  times their rate.
+- 500,000 to 999,999: restores from backups.
+- 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
+  cores and memory.
+- All others from 2,000,000 (`--unattended`): standing jobs with small disks, flipped bits, wrong
+  dates and expiring certificates.
+- 3,000,000 to 3,999,999 (`--chains`): faults that strike while jobs publish, follow and reuse
+  outputs.
+- 4,000,000 to 4,999,999: a wiped node that meets peers with an outdated state.
+- 5,000,000 to 5,999,999: silences of 1 to 10 s, which must not stop the long shards that are
+  running.
 """
 
 from __future__ import annotations

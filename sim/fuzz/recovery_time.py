@@ -3,6 +3,11 @@
 A generator chooses how long its mesh is watched after the faults, in `liveness.within`. If the
 derived time is longer, the difference becomes `liveness.overtime`, which is simulated only while
 work is left.
+
+Most meshes are checked 120 s after the last fault, or up to 480 s after it if they have gaps or
+lost nodes. If only work is left, the run continues for at most 540 s, until a deadline that follows
+from the amount of work, the gaps and the losses. Link states that are still spreading get 30 s
+more, or five minutes in a lattice that has dropped gossip.
 """
 
 from __future__ import annotations

@@ -3,6 +3,30 @@
 Each invariant keeps its own records, independent of the nodes, and compares the nodes with them. A
 new feature adds its class to `INVARIANTS`. The liveness properties, which must hold some time after
 the last fault, are in liveness.py.
+
+These invariants of scheduling hold in every run:
+
+- A node runs no more than its slots, and reserves no more than its memory. Exception: A shard that
+  exceeds a size which nobody configured runs alone.
+- A ready shard starts before one of lower priority. Exception: It has no room yet, and the other
+  does not delay it (backfilling). Power or a slot that is reserved for a pipeline may hold it back.
+- A preempted or displaced shard loses no retry.
+- After recovery, each published output appears once, beside any second copy. Exception: A node is
+  still asking whether to withdraw its file, or has lost its disk. The job has lost a sink.
+
+These invariants of storage and standing jobs hold in every run:
+
+- No run that succeeds has used damaged content, and no node sends any.
+- Each damage is reported once, and fails at most eight runs for each slot of its node.
+- A store stays within its limit, and evicts no blob that its node has pinned.
+- A letter, file, result or standing job is deleted only on request, or when it is due in true time.
+  Exception: Its blob is damaged, or the node takes a step of its clock for time that has passed.
+- A running standing job takes every new file that matches. Exception: Its backlog is full.
+- A file gets no error from a full store, a wrong clock or damage. Exception: The only copy of the
+  file or of its result was damaged.
+- After recovery, every file has the result of the version that it names. Exception: The program was
+  damaged on all nodes, or a waiver applies.
+- After recovery, each blob has one hold for each owner, even if it is damaged.
 """
 
 from __future__ import annotations

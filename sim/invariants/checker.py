@@ -2,6 +2,12 @@
 
 The checker also verifies the simulator's own rules, such as monotonic time and link rates, and that
 every failure carries an error code.
+
+Safety invariants are checked at every event, on the node that handles it. Reading a whole node each
+time would be too slow, so a check runs only if the event can have changed what it reads. A bug
+could change state without saying so. Running jobs are therefore compared with snapshots. Every 64th
+event reads all of a node's machines, ended jobs are reread in turn, and a final audit rereads every
+running node.
 """
 
 from __future__ import annotations

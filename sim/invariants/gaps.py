@@ -1,4 +1,12 @@
-"""The invariant of long gaps in contact: a gap that the plan predicts disturbs nothing."""
+"""The invariant of long gaps in contact: a gap that the plan predicts disturbs nothing.
+
+In a fleet, a job must complete within four orbits of the last possible fault, plus the time that
+one node would need for all shards. Until the first fault, there must be no suspicion, election,
+replaced guardian or expired lease. A holder that is retired, or cut off by a drained node, may lose
+its leases. With or without faults, no node may retransmit its messages about jobs during a gap.
+These checks apply to any scenario of up to 32 nodes that has a `liveness` table and a gap of ten
+minutes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,18 @@
-"""The links of passes: when they may be open, and the record of the passes that nodes missed."""
+"""The links of passes: when they may be open, and the record of the passes that nodes missed.
+
+A late, short or broken pass is no fault. A node has missed a pass if it had no working link in the
+whole tolerance. Each of the following is a violation:
+
+- A live node is suspected, unless it has missed a pass.
+- A live node is declared dead, unless it has missed two passes in a row, or passes of two different
+  peers.
+- A lease or an offer expires, or an election begins, unless some node has missed a pass.
+- A holder whose lease has expired drops its work, unless the shard has a result, or the job has
+  ended.
+
+Two more checks apply to every scenario. A planned link must close within the tolerance after its
+contact, and a run that is adopted after its lease has expired must have the shard's current inputs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,17 @@
-"""The invariants of versions of the sky: nodes agree on them, keep them, and obey their limits."""
+"""The invariants of versions of the sky: nodes agree on them, keep them, and obey their limits.
+
+These properties are checked:
+
+- Nodes that hold the same versions have the same sky. This is checked whenever a node gets a plan.
+- No version is used before its time, by the node's own clock. This is checked whenever a node gets
+  a plan.
+- A sky changes only by an author with authority. This is checked whenever a node gets a plan.
+- A version survives a restart, unless the disk is lost. This is checked whenever a node starts.
+- Every connected node holds every version. This is checked with `[liveness]` or `settled`.
+
+A node counts as connected if, since the faults ended, a chain of contacts of two minutes each has
+led to it from the author, and it predicts the last of them itself.
+"""
 
 from __future__ import annotations
 

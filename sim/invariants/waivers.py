@@ -3,6 +3,17 @@
 A check asks for a waiver only after it has failed, as in
 `require(holds or waive(reached, Waiver.X, applies), ...)`. The count of a waiver is therefore the
 number of failures that it has excused.
+
+A job must complete if a majority of its guardians has survived. It must also complete if it was
+acknowledged as durable and only a minority has lost it since. A destroyed, revoked, wiped or
+restored guardian counts as lost until it has caught up. So does one that never received the job and
+has restarted, because it may not vote, and one that a strict submission had not admitted when it
+was cut short. A job with too few guardians must invite suitable neighbours on standing links within
+25 s.
+
+Packets and letters for a destroyed or revoked node need no waiver. They wait until they expire,
+because no node can know that a loss is permanent. A report of such an expiry may still be on its
+way if it was sent in the last two seconds of the run.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """Try one fault at each node and at every instant of small scenarios, and check each ending.
 
 Example: python -m tests.instants chain --fault cut --stride 7
+
+A scene has one fault at one node: a cut or a pause of 25 s, a crash or a wiped disk with a restart
+after 1 s, or the node's destruction. There are scenes for each instant at which that node acts on
+the work or finishes a commit. Events within 0.1 ms count as one instant. A scene ends when no node
+has work left. It must then pass all invariants and the check of its history, without any waiver
+unless a disk was lost. A durable job must have completed or been cancelled on request, and an
+output must have exactly its number of copies.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The search for a scenario in which a mutant violates an invariant, and the store of those found.
 
 Any module of this folder may register mutants. The folder `scenarios` holds a scenario for each.
+
+The swarm must find each planted bug within 200 seeds. Without that check, a run with no failures
+would be weak evidence. For a bug in a rare feature, only the seeds that have that feature count.
 """
 
 from __future__ import annotations

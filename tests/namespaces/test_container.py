@@ -1,6 +1,9 @@
 """The image and the compose file without an engine: their steps are carried out in an empty root.
 
 This machine's /usr and Python stand for the base image, read-only.
+
+Three daemons, each running as process 1 in its own namespaces, find each other by host name and run
+a job.
 """
 
 from __future__ import annotations

@@ -3,6 +3,14 @@
 Five daemons form a ring, and a sixth joins late. The seed chooses the partitions, the SIGKILLs and
 the host whose disk is destroyed. With an odd seed that host returns with its key and an empty disk,
 and with an even seed it is lost for good. The checker is the swarm's, `sim.history.checker`.
+
+Partitions last up to 50 s. Meanwhile, clients use letters, jobs, tunnels and served models. No two
+jobs or models share a name. The default is 30 minutes, and recovery and the final reads take up to
+about six more.
+
+The seed chooses the faults and requests, but real timing differs between runs. The trial fails on a
+broken promise, an unexplained error or crash, or too few faults or successes. It then keeps the
+daemons' homes and logs, and `history.jsonl` for `meshsim history`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,15 @@
 
 The same command resumes an interrupted campaign, and more minutes extend a finished one. The exit
 status is 1 if a seed has failed. Example: make swarm MINUTES=10
+
+A third of the CPU time goes to shared clusters. The first seed of each kind follows from the
+commit's hash and the date in UTC. Results are kept in `build/swarm` until the code changes.
+
+The report gives the failure rate with its exact 95% confidence interval (Clopper-Pearson), the
+failures by invariant, and the share of seeds in which no waiver applied. Read the rate of each
+kind, because the cheap kinds supply most of the seeds. `ARGS=--json` prints JSON, and
+`make swarm SEEDS=500` runs the first 500 seeds instead. CI keeps to fixed seeds, so that it never
+fails by chance, and a nightly workflow runs a campaign.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Search all states of a Raft group within named bounds, and print the shortest path to a breach.
 
 CI runs the small searches as tests, and `make long` runs the large ones with this command.
+
+Between them, the searches cover lost, repeated and late messages, restarts, one wiped disk,
+learners, joint consensus and states in several parts.
 """
 
 from __future__ import annotations
