@@ -1,6 +1,6 @@
-"""Parses all durations and sizes that users write, such as `1h30m`, `30 days`, `2G` or `100kB`.
+"""Parses all durations, sizes and rates that users write, such as `1h30m`, `2G` or `1Mb/s`.
 
-`docs/reference/units.md` describes the spellings. Arithmetic is exact, without floats.
+`docs/reference/units.md` describes the spellings. Durations and sizes are exact, without floats.
 """
 
 from __future__ import annotations
@@ -197,3 +197,25 @@ def _size_parts(text: str) -> tuple[str, ...]:
     word = text.strip()
     match = _SIZE.fullmatch(word) if len(word) <= TEXT_LENGTH_MAX else None
     return match.groups("") if match else ()
+
+
+# --- rates ----------------------------------------------------------------------------------------
+
+BPS_IN = {"": 1.0, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
+"""Bits per second in one unit of each rate prefix, such as "M" in Mb/s."""
+
+_RATE = re.compile(r"(\d+\.?\d*(?:e[+-]?\d+)?|\.\d+) ?([kKmMgGtT]?)(?:bps|b/s|bit|bit/s)", re.A)
+"""Pattern for a bit rate such as `2.5 Gb/s`. It captures the number and the unit prefix."""
+
+
+def parse_rate(text: str) -> float:
+    """Parse a rate such as `100Mbps`, `2.5 Gb/s` or `20mbit` and return it in bit/s.
+
+    Raises:
+        InputError: "bad-rate" if the text is not a positive, finite rate with a unit.
+    """
+    found = _RATE.fullmatch(text.strip())
+    rate = float(found[1]) * BPS_IN[found[2].upper()] if found else 0.0
+    if not 0 < rate < math.inf:
+        raise InputError("bad-rate", f"not a rate: {text!r}; write 500kbps, 100Mbps or 2.5Gbps")
+    return rate

@@ -192,14 +192,14 @@ def print_error(error: MeshError, json: bool) -> int:
     """Print an error on stderr and return its exit code.
 
     With `json`, the error is also printed on stdout as a JSON object. The message takes one line,
-    except that an invalid job file gets one line for each mistake, and a failed job keeps the lines
-    of its program's error.
+    except that an invalid job file or scenario gets one line for each mistake, and a failed job
+    keeps the lines of its program's error.
     """
     text = f"meshd: {error.message} [{error.code}]"
     if error.code == "job-failed":
         print_status(*text.expandtabs().splitlines())
     else:
-        lines = text.split("\n") if error.code == "bad-job-file" else [text]
+        lines = text.split("\n") if error.code in ("bad-job-file", "bad-scenario") else [text]
         print_status(*(" ".join(line.split()) for line in lines))
     if json:
         print_json({"error": {"code": error.code, "message": error.message}})

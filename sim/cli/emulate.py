@@ -119,8 +119,8 @@ def emulate(
 
 def scenario_of(options: dict[str, Any]) -> Scenario:
     """Return the scenario that the options of `meshsim emulate` describe."""
+    from meshd.base.units import parse_rate
     from sim.emulator.measured import read_link_trace
-    from sim.research.inputs import parse_rate
     from sim.research.rain import parse_rain
     from sim.research.study import parse_step
 

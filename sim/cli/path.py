@@ -110,8 +110,8 @@ def path(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
+    from meshd.base.units import parse_rate
     from sim.research.emulators import FORMATS, export_trace
-    from sim.research.inputs import parse_rate
     from sim.research.path_trace import PathModel, trace_findings, trace_path
     from sim.research.rain import ITU, parse_rain
     from sim.research.study import parse_step

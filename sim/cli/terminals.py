@@ -162,8 +162,8 @@ def terminals(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
+    from meshd.base.units import parse_rate
     from sim.research.access import AccessModel
-    from sim.research.inputs import parse_rate
     from sim.research.population import GEONAMES, largest_cities
     from sim.research.rain import ITU, parse_rain
     from sim.research.selection import policy_named

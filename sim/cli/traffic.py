@@ -159,8 +159,9 @@ def _demand(
         The study with the demand's ground stations added, a function that gives the demand at an
             instant, and whether the bundled list of cities was used (which must then be credited).
     """
+    from meshd.base.units import parse_rate
     from sim.research.demand import gravity_demand, own_demand, read_demand, stations_of
-    from sim.research.inputs import load_function, parse_rate
+    from sim.research.inputs import load_function
     from sim.research.population import largest_cities
 
     word = options["demand"]

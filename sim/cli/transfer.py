@@ -81,9 +81,8 @@ def transfer(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
-    from meshd.base.units import parse_bytes
+    from meshd.base.units import parse_bytes, parse_rate
     from meshd.host.offline import OfflineSource
-    from sim.research.inputs import parse_rate
     from sim.research.transfer.planner import WORK_US, open_transfer, plan_transfer
 
     size_bytes = parse_bytes(options["size"])

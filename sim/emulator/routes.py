@@ -18,6 +18,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from meshd.base.names import fold, not_found
+from meshd.base.units import parse_rate
 from meshd.orbits.contacts.access_profile import (
     STARLINK_PHASE_NS,
     STARLINK_SLOT_NS,
@@ -32,7 +33,6 @@ from sim.emulator.measured import read_link_trace
 from sim.emulator.routes_faults import CALM, LinkFaults, faults_over_time
 from sim.emulator.routes_search import Histories, Pair, PathSearch, search_of
 from sim.emulator.schedule import ANY_SITE, NO_TRACE, FollowedPaths, Hop, LinkId, LinkTrace, Route
-from sim.research.inputs import parse_rate
 from sim.research.network import rain_shares_under
 from sim.research.path_trace import PathModel, switch_outages
 from sim.research.rain import parse_rain

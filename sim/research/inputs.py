@@ -12,17 +12,11 @@ from meshd.base.intake.columns import unit_beside
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.no_readings import invalid_value, is_missing
 from meshd.base.intake.tables import AmbiguousNumber, TableRow
-from meshd.base.units import TIME_UNITS
+from meshd.base.units import BPS_IN, TIME_UNITS
 from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 from protocols.types import Instant
-
-BPS_IN = {"": 1.0, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
-"""Bits per second in one unit of each rate prefix, such as "M" in Mb/s."""
-
-_RATE = re.compile(r"(\d+\.?\d*(?:e[+-]?\d+)?|\.\d+) ?([kKmMgGtT]?)(?:bps|b/s|bit|bit/s)", re.A)
-"""Pattern for a bit rate such as `2.5 Gb/s`. It captures the number and the unit prefix."""
 
 _DECIMAL = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?", re.ASCII | re.IGNORECASE)
 """Pattern for a decimal number with optional sign and exponent. It rejects "nan" and "inf"."""
@@ -80,19 +74,6 @@ IN_KM = Units(
     "m, km or ft",
 )
 """Units of length, with their sizes in kilometres."""
-
-
-def parse_rate(text: str) -> float:
-    """Parse a rate such as `100Mbps`, `2.5 Gb/s` or `20mbit` and return it in bit/s.
-
-    Raises:
-        InputError: "bad-rate" if the text is not a positive, finite rate with a unit.
-    """
-    found = _RATE.fullmatch(text.strip())
-    rate = float(found[1]) * BPS_IN[found[2].upper()] if found else 0.0
-    if not 0 < rate < math.inf:
-        raise InputError("bad-rate", f"not a rate: {text!r}; write 500kbps, 100Mbps or 2.5Gbps")
-    return rate
 
 
 def parse_number(text: str, what: str, least: float = -math.inf, most: float = math.inf) -> float:
