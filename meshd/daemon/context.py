@@ -87,6 +87,11 @@ class DaemonContext:
     """The lattice that the node is in, or None if it routes by contact plans."""
 
     @property
+    def takes_faults(self) -> bool:
+        """Whether the daemon's links obey its laboratory, so that faults can be injected."""
+        return self.light_delay == "held" or self.laboratory.folder is not None
+
+    @property
     def caller(self) -> RequestCaller:
         """The party whose request the current task serves."""
         principal = current_principal.get()

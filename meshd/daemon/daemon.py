@@ -7,7 +7,6 @@ receive a `DaemonContext`.
 
 from __future__ import annotations
 
-import math
 import os
 import secrets
 import sys
@@ -41,6 +40,7 @@ from meshd.daemon.handlers.invitations import InvitationsApi
 from meshd.daemon.held_versions import own_site
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.lattice_searches import LatticeSearches
+from meshd.daemon.link_faults import FaultFollower
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
@@ -68,8 +68,7 @@ from meshd.host.adapters.disk_space import blobs_share_bytes
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.identity import Identity, SignatureCache, load_or_create
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
-from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
-from meshd.host.adapters.libp2p.stream import LinkLimits
+from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkShaper, TransportLimits
 from meshd.host.adapters.lost_store import STORE, check_store_exists, mark_store_used
 from meshd.host.adapters.machine_memory import usable_memory_bytes
 from meshd.host.adapters.packet_auth import PairwiseMac
@@ -129,7 +128,7 @@ class DaemonEnvironment:
     addresses and a copy of its home running elsewhere.
     """
     laboratory: Laboratory = field(default_factory=Laboratory, kw_only=True)
-    """The faults injected by hand into the daemons of this process."""
+    """The emulated cables and the injected faults of the daemons of this process."""
     lattices: dict[LatticeSpec, LatticeSearches] = field(default_factory=dict, kw_only=True)
     """The lattices that the daemons are in, each with the memory for searching it."""
     placement: UserFunction | None = field(default=None, kw_only=True)
@@ -163,16 +162,19 @@ class DaemonEnvironment:
         return "held" if daemon.config.emulate_light or daemon.config.access else "none"
 
     def light_seconds(self, daemon: Daemon, peer: NodeId) -> float:
-        """Return the real seconds for which a frame from `peer` is held to emulate light time.
-
-        The result is infinite if an injected fault has cut the link.
-        """
-        if self.laboratory.is_cut(daemon.context.me, peer):
-            return math.inf
+        """Return the real seconds for which a frame from `peer` is held to emulate light time."""
         light_ns = daemon.context.light_ns(peer, inbound=True) or 0
         if daemon.access is not None:  # only received frames are held, so they bear all of it
             light_ns += daemon.access.state_at(self.clock.now()).stream_delay_ns(light_ns, 1)
         return light_ns / SECOND / self.clock.speed
+
+    def link_rate_bps(self, daemon: Daemon, peer: NodeId) -> float | None:
+        """Return the bits per real second that the daemon may send to `peer`, or None for any.
+
+        A rate that the laboratory has for the link takes precedence.
+        """
+        rate_mbps = daemon.config.emulate_rate_mbps
+        return None if rate_mbps is None else rate_mbps * 1e6
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         """Create the port that runs the daemon's shards in worker processes.
@@ -477,10 +479,7 @@ class Daemon:
             # Start this last: clients take an answering control socket to mean "ready".
             await nursery.start(serve_control_socket, app, self.home, self.shared.pool.is_job)
             async with trio.open_nursery() as watchers:
-                if self.shared.standalone:
-                    watchers.start_soon(watch_clock, self.context)
-                    watchers.start_soon(report_problems, self.context)
-                    watchers.start_soon(watch_addresses, self.context, self.links)
+                self._start_watchers(watchers)
                 with self.shared.laboratory.joined(self.context.me, self.links):
                     task_status.started()
                     await self._stop.wait()
@@ -488,6 +487,14 @@ class Daemon:
             api.applications.close_tunnels()
             await api.shutdown.leave()
             nursery.cancel_scope.cancel()
+
+    def _start_watchers(self, watchers: trio.Nursery) -> None:
+        if self.shared.standalone:
+            watchers.start_soon(watch_clock, self.context)
+            watchers.start_soon(report_problems, self.context)
+            watchers.start_soon(watch_addresses, self.context, self.links)
+        if self.context.takes_faults:
+            watchers.start_soon(FaultFollower(self.context, self.links).run)
 
     def _ports(self) -> NodePorts:
         api = self.api
@@ -527,11 +534,24 @@ class Daemon:
             is_full=self.driver.is_full,
             requests=self.requests,
             emulate=partial(shared.light_seconds, self) if held else None,
-            limits=replace(shared.limits, link=LinkLimits(rate_mbps=self.config.emulate_rate_mbps)),
+            shaper=self._shaper(),
+            limits=shared.limits,
             transport=shared.transport(self),
             now=shared.clock.now,
         )
         self.context.listeners.on_bound(await nursery.start(self.links.run))
+
+    def _shaper(self) -> LinkShaper | None:
+        """Return the source of each link's delay and rate, or None if links are left alone."""
+        if not (self.context.takes_faults or self.config.emulate_rate_mbps):
+            return None
+        laboratory = self.shared.laboratory
+        me = self.context.me
+
+        def rate_bps(peer: NodeId) -> float | None:
+            return laboratory.rate_bps(me, peer) or self.shared.link_rate_bps(self, peer)
+
+        return LinkShaper(partial(laboratory.delay_s, me), rate_bps, laboratory.refresh)
 
     async def _load_plans(
         self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED

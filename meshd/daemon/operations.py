@@ -19,6 +19,7 @@ from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.certificates import CertificatesApi
 from meshd.daemon.handlers.disk import DiskApi
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.faults import FaultsApi
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_removal import JobRemovalApi
@@ -72,6 +73,7 @@ class DaemonApi:
             context, links, self.events, self.applications, self.passes.watch.log
         )
         self.links = LinksApi(context)
+        self.faults = FaultsApi(context)
         self.records = RecordsApi(context)
         self.certificates = CertificatesApi(context)
         self.outages = OutagesApi(context)
@@ -154,9 +156,10 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation(
         "POST",
         "/v1/faults",
-        "Fail or restore a node or link in an emulated mesh",
-        SceneApi.set_fault,
+        "Cut, slow or restore a link or a node in an emulated mesh",
+        FaultsApi.set_fault,
     ),
+    Operation("GET", "/v1/faults", "List the injected faults", FaultsApi.list_faults),
     Operation(
         "POST",
         "/v1/invitations/{invitation}",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 import shutil
 from collections.abc import Iterator
+from itertools import islice
 
 import trio
 
@@ -17,6 +18,7 @@ from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.health import node_problems
+from meshd.daemon.link_faults import fault_problems
 from meshd.daemon.sky_health import own_orbit_problems, sky_problems
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.backup.row_damage import DISCARD_ADVICE
@@ -165,6 +167,7 @@ def _present_problems(context: DaemonContext, events: EventLog) -> Iterator[Prob
     yield from problems_at_start(context)
     if problem := store_problem(context):
         yield problem
+    yield from islice(fault_problems(context), SHOWN_MAX)
     yield from _refused_messages(context)
     yield from _full_ports(context)
     yield from sky_problems(context)

@@ -227,7 +227,7 @@ async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
 
         def kill() -> None:
             """Kill the satellite as if it failed in orbit: its links go silent without closing."""
-            fleet.shared.laboratory.faults.add(frozenset({fleet.daemons[victim].context.me}))
+            fleet.shared.laboratory.cut_off(fleet.daemons[victim].context.me)
             fleet.kill(victim)
             tell(f"it asks again; after {KILLED_AFTER} tokens {victim} is killed")
 

@@ -166,8 +166,13 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Use 127.0.0.1 or localhost. From another machine, tunnel with `ssh -L`.",
         ),
         "no-laboratory": (
-            "This daemon cannot inject a fault into that node or link.",
-            "Use the demo, or start the daemon with `--emulate-light` to fail its own links.",
+            "This daemon cannot inject or end a fault of that node or link.",
+            "Use `meshd local` or the demo. A daemon with `--emulate-light` can cut its own links, "
+            "and only it can restore them.",
+        ),
+        "bad-link-shape": (
+            "The delay or the rate of an emulated link is out of range.",
+            "Choose a value in the range that the message gives, or simulate the link.",
         ),
         "sandboxed": (
             "A job tried to use the control socket of the daemon that runs it.",

@@ -152,6 +152,18 @@ LINKS = (
         "libp2p ping streams that keep a connection open",
         "meshd.host.adapters.libp2p:PINGS_MAX",
     ),
+    Limit(
+        "one-way delay of a link in a local mesh",
+        "meshd.host.adapters:LINK_DELAY_MAX_NS",
+        "ns",
+        "bad-link-shape",
+    ),
+    Limit(
+        "bits per second of a link in a local mesh",
+        "meshd.host.adapters:LINK_RATE_MAX_BPS",
+        "",
+        "bad-link-shape",
+    ),
     Limit("yamux streams on one connection", "meshd.host.adapters.libp2p:SESSION_STREAMS_MAX"),
     Limit(
         "unsent replies at which a connection is no longer read",

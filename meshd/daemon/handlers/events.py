@@ -39,7 +39,7 @@ ROWS_MAX = 1_000
 EVENTS_NAMED_MAX = 512
 """Maximum number of event names that are counted separately. Any error code can be one."""
 
-MARKED = ("node-", "link-up", "link-down", "job", "sky-", "model-")
+MARKED = ("node-", "link-up", "link-down", "job", "sky-", "model-", "fault-")
 """Name prefixes of the events shown on the dashboard's timeline.
 
 These events are kept in a separate buffer so that routine traffic does not evict them.
@@ -114,7 +114,8 @@ class EventLog:
 
     def _mark(self, row: JsonObject) -> None:
         kind = f"job-{row['what']}" if row["event"] == "job" else row["event"]
-        text = " ".join(str(row[key]) for key in ("job", "model", "node", "code") if row.get(key))
+        keys = ("job", "model", "node", "nodes", "fault", "code")
+        text = " ".join(str(row[key]) for key in keys if row.get(key))
         self._marks.append(SceneEvent(self._clock.now() / SECOND, kind, text))
         self._marked += 1
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from meshd.daemon.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.nodes import queue_waits_ns
@@ -36,7 +35,6 @@ from meshd.queries.scene.schema import (
 )
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
-from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
 BARS_AT_ONCE = 10_000
@@ -50,7 +48,7 @@ ROUTES_SHOWN = 6
 
 
 class SceneApi:
-    """The handlers for the dashboard's `/v1/scene` requests and for fault injection.
+    """The handlers for the dashboard's `/v1/scene` requests.
 
     Everything is computed on request except the shard history, which is recorded continuously.
     """
@@ -78,7 +76,10 @@ class SceneApi:
         has_more = len(bars) > BARS_AT_ONCE
         bars = bars[:BARS_AT_ONCE]
         events, count = self._events.marks_since(request.events)
-        faults = sorted(sorted(keys.get(n, n) for n in ends) for ends in context.laboratory.faults)
+        faults = sorted(
+            (sorted(keys.get(node, node) for node in fault.ends), fault.describe())
+            for fault in context.laboratory.state.faults
+        )
         update = SceneUpdate(
             title=config.constellation or ", ".join(Path(file).name for file in config.catalog),
             me=keys.get(context.me, context.me),
@@ -95,7 +96,8 @@ class SceneApi:
             shards=[replace(bar, node=keys.get(NodeId(bar.node), bar.node)) for bar in bars],
             cursors=SceneRequest(count, bars[-1].version if has_more else history.version),
             has_more=has_more,
-            faults=faults if context.light_delay == "held" else None,
+            faults=[ends for ends, _ in faults] if context.takes_faults else None,
+            fault_kinds=[kind for _, kind in faults],
         )
         update = self._predictions.complete(self._with_problems(update, keys))
         return replace(update, sky=update.sky + self._pending_key(now)) if update.sky else update
@@ -296,25 +298,3 @@ class SceneApi:
             (request.a, request.b),
             lambda predictor, sites: predictor.pair_reasons(sites, request.at),
         )
-
-    def set_fault(self, request: FaultRequest) -> FaultRequest:
-        """Inject or clear a fault on one node or on the link between two nodes.
-
-        Raises:
-            NotFound: "unknown-node" if a node is unknown.
-            MeshError: "no-laboratory" unless light time is emulated and one of the nodes runs in
-                this process.
-        """
-        laboratory = self._context.laboratory
-        ends = frozenset(map(self._context.names.find, request.nodes))
-        if not request.failed:
-            laboratory.faults.discard(ends)
-        elif self._context.light_delay == "held" and not ends.isdisjoint(laboratory.links):
-            laboratory.faults.add(ends)
-        else:
-            message = (
-                "faults need --emulate-light, and a daemon can fail only itself and its own links; "
-                "`meshd demo` can fail any node or link"
-            )
-            raise MeshError("no-laboratory", message)
-        return request

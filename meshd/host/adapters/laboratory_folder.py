@@ -25,7 +25,7 @@ from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.types import SECOND, Duration, Instant, NodeId
 
-LABORATORY = "laboratory"
+LABORATORY = ".laboratory"
 """Name of the shared folder, and of the symbolic link to it in the home of each daemon."""
 
 LINK_DELAY_MAX_NS = 4 * SECOND

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
+from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import RESTORE_MARKER, STORE, USED_MARKER
 
 KEY = "identity.key"
@@ -45,7 +46,7 @@ REBUILT = (STORE, f"{STORE}-*", BLOBS, USED_MARKER, RESTORED, "api.sock", "api.p
 
 LEFT_ALONE = (
     *("lock", "daemon.log*", "compiled", "environments", "residents", "local-mesh", "lost+found"),
-    *(".*.new", f"{STORE}.old-*", f"{REPLACED}*", STAGING, RESTORE_MARKER),
+    *(".*.new", f"{STORE}.old-*", f"{REPLACED}*", STAGING, RESTORE_MARKER, LABORATORY),
 )
 """Patterns of the logs, caches and leftovers, which are neither backed up nor replaced."""
 

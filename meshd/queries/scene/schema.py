@@ -330,6 +330,8 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """Manually injected faults, each as the key of a node or the two keys of a link; null if fault
     injection is unavailable.
     """
+    fault_kinds: list[str] = []
+    """Description of each entry of `faults`, such as `cut` or `slowed (delay 100ms)`."""
     has_passes: bool = False
     """Whether the daemon is at a site of a constellation, so that `/v1/passes` answers."""
     is_lattice: bool = False

@@ -61,7 +61,7 @@ async def until_loaded(daemon: Daemon, name: str) -> None:
 
 def silence(group: DaemonGroup, name: str) -> None:
     """Kill a node and black-hole its links, so that its peers see no connection close."""
-    group.shared.laboratory.faults.add(frozenset({group.fleet.daemons[name].context.me}))
+    group.shared.laboratory.cut_off(group.fleet.daemons[name].context.me)
     group.fleet.kill(name)
 
 

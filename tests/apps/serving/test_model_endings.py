@@ -66,8 +66,8 @@ async def test_a_name_means_the_later_model_after_a_partition(tmp_path: Path) ->
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a", "b") as (group, station):
         a, b = (group.fleet.daemons[name] for name in "ab")
-        faults = group.shared.laboratory.faults
-        faults.add(frozenset({b.context.me}))
+        laboratory = group.shared.laboratory
+        laboratory.cut_off(b.context.me)
         await serve(a, package, "digits", on=["a"])
         await serve(b, package, "Digits", on=["b"])
         assert [await answering_node(each) for each in (station, a, b)] == ["a", "a", "b"]
@@ -75,7 +75,7 @@ async def test_a_name_means_the_later_model_after_a_partition(tmp_path: Path) ->
         wanted = await trio.to_thread.run_sync(lambda: [x.outputs["label"][0] for x in blocking()])
         assert await trio.to_thread.run_sync(labels_under_asyncio, a) == wanted
 
-        faults.clear()
+        await laboratory.update(lambda state: state.healed([b.context.me]))
         await until(lambda: all(keepers(each) == ["b"] for each in (station, a, b)), 60)
         assert [await answering_node(each) for each in (station, a, b)] == ["b"] * 3
         assert (replicas(a), a.api.events.counts["model-cancelled"]) == (0, 1)

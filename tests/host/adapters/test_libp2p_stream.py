@@ -61,10 +61,13 @@ class StreamHarness:
         delay: Callable[[], float] | None = None,
         limits: LinkLimits | None = None,
         room: Callable[[], Awaitable[None]] | None = None,
+        rate_bps: Callable[[], float | None] | None = None,
     ) -> None:
         self.peer = FakeStream()
         self.delivered: list[tuple[float, bytes]] = []
-        self.link = LinkStream(self.peer, self._deliver, limits or LinkLimits(), delay, room)
+        self.link = LinkStream(
+            self.peer, self._deliver, limits or LinkLimits(), delay, room, rate_bps=rate_bps
+        )
 
     def _deliver(self, frame: bytes) -> None:
         self.delivered.append((trio.current_time(), frame))
@@ -302,3 +305,21 @@ async def test_a_real_clock_releases_never_early() -> None:
     await queue.release_to(lambda _: late.append(trio.current_time() - next(deadlines)))
     assert len(late) == 100
     assert min(late) >= 0
+
+
+@pytest.mark.parametrize("rate_bps", [8e3, 1e6])
+async def test_a_link_keeps_to_its_rate_and_a_new_rate_applies_within_a_frame(
+    autojump_clock: trio.testing.MockClock, rate_bps: float
+) -> None:
+    rates: list[float | None] = [rate_bps]
+    harness = StreamHarness(rate_bps=lambda: rates[-1])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.link.run)
+        await trio.sleep(60)  # An idle link must not save up a burst.
+        harness.link.send(bytes(150_000))
+        await trio.sleep(1)
+        assert 8 * harness.link.counts.bytes_out == pytest.approx(rate_bps, rel=0.01)
+        rates.append(None)
+        await trio.sleep(0.02)
+        assert FrameDecoder().feed(b"".join(harness.peer.writes)) == [bytes(150_000)]
+        harness.link.close("done")

@@ -60,6 +60,21 @@ This covers the handshakes of TCP, Noise, yamux and the stream. When distance is
 is delayed by this many light delays.
 """
 
+CUT_POLL_S = 0.1
+"""Interval at which a dial across a cut link is retried, as TCP retransmits its SYN."""
+
+
+@dataclass(frozen=True, slots=True)
+class LinkShaper:
+    """The functions that give each link an artificial delay and rate, which may change any time."""
+
+    delay_s: Callable[[NodeId], float]
+    """Returns the delay of frames from a node, beyond their light time. Infinity cuts the link."""
+    rate_bps: Callable[[NodeId], float | None]
+    """Returns the data rate towards a node, or None for no limit."""
+    refresh: Callable[[], None]
+    """Brings both up to date, so that the two ends of a new link agree from its first frame."""
+
 
 @dataclass(frozen=True, slots=True)
 class TransportLimits:
@@ -98,6 +113,8 @@ class LinkInfo:
     frames_out: int
     bytes_in: int
     bytes_out: int
+    first_rate_bps: float | None = None
+    """The emulated sending rate with which the link opened, or None if it had no limit."""
 
 
 @dataclass(slots=True, eq=False)
@@ -114,12 +131,21 @@ class _Link:
     stream: LinkStream
     gracefully: bool
     closed: trio.Event
+    first_rate_bps: float | None
 
     def info(self) -> LinkInfo:
         """Return a snapshot of the link and its traffic."""
         counts = self.stream.counts
         traffic = counts.frames_in, counts.frames_out, counts.bytes_in, counts.bytes_out
-        return LinkInfo(self.link, self.node, self.dialled, self.address, self.since, *traffic)
+        return LinkInfo(
+            self.link,
+            self.node,
+            self.dialled,
+            self.address,
+            self.since,
+            *traffic,
+            self.first_rate_bps,
+        )
 
 
 class Libp2pLinks:
@@ -139,6 +165,7 @@ class Libp2pLinks:
         requests: The server for requests from clients that are not nodes.
         emulate: Returns the emulated one-way delay from a node, in seconds. Infinity blocks all
             traffic with that node, including dials.
+        shaper: Cuts, delays and limits single links.
         limits: Replaces the default limits and timeouts.
         transport: Replaces TCP, for use in a simulator.
         now: The clock for `LinkInfo.since`.
@@ -154,6 +181,7 @@ class Libp2pLinks:
         is_full: Callable[[], bool] | None = None,
         requests: ClientRequests | None = None,
         emulate: Callable[[NodeId], float] | None = None,
+        shaper: LinkShaper | None = None,
         limits: TransportLimits | None = None,
         transport: ITransport | None = None,
         now: Callable[[], Instant] = time.time_ns,
@@ -163,6 +191,7 @@ class Libp2pLinks:
         self._listen = listen
         self._post_event = post
         self._emulate = emulate
+        self._shaper = shaper
         self._now = now
         self._room = room
         self._is_full = is_full
@@ -213,6 +242,14 @@ class Libp2pLinks:
     def peers(self) -> tuple[LinkInfo, ...]:
         """Return a snapshot of every open link, oldest first."""
         return tuple(entry.info() for entry in self._links.values())
+
+    def rate_bps(self, node: NodeId) -> float | None:
+        """Return the current emulated data rate towards a node, or None if it has no limit."""
+        return self._shaper.rate_bps(node) if self._shaper else None
+
+    def _delay_s(self, node: NodeId) -> float:
+        light_s = self._emulate(node) if self._emulate else 0.0
+        return light_s + (self._shaper.delay_s(node) if self._shaper else 0.0)
 
     # --- Host -------------------------------------------------------------------------------------
 
@@ -413,6 +450,11 @@ class Libp2pLinks:
         Raises:
             MeshError: "dial-timeout" if the node is unreachable in the emulation.
         """
+        deadline = trio.current_time() + self.limits.dial_s
+        while self._shaper is not None and self._shaper.delay_s(node) == math.inf:
+            if trio.current_time() >= deadline:
+                raise MeshError("dial-timeout", "no answer: an injected fault has cut the link")
+            await trio.sleep(CUT_POLL_S)
         wait_s = HANDSHAKE_LIGHT_TIMES * self._emulate(node) if self._emulate is not None else 0.0
         await trio.sleep(min(wait_s, self.limits.dial_s))
         if wait_s == math.inf:
@@ -467,18 +509,23 @@ class Libp2pLinks:
         mark_as_link(raw)
         self._last_link += 1
         link = LinkId(self._last_link)
-        emulate = self._emulate
+        if self._shaper is not None:
+            self._shaper.refresh()
         stream = LinkStream(
             Libp2pStream(raw),
             lambda frame: self._post(FrameReceived(link, frame)),
             self.limits.link,
-            None if emulate is None else lambda: emulate(node),
+            partial(self._delay_s, node) if self._emulate or self._shaper else None,
             self._room,
             self._is_full,
+            partial(self.rate_bps, node) if self._shaper else None,
         )
         closed = trio.Event()
         since = self._now()
-        entry = _Link(link, node, dialled, address, since, connection, raw, stream, False, closed)
+        rate_bps = self.rate_bps(node)
+        entry = _Link(
+            link, node, dialled, address, since, connection, raw, stream, False, closed, rate_bps
+        )
         self._uses.begin(connection)
         self._links[link] = entry
         return entry

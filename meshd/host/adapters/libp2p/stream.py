@@ -39,8 +39,14 @@ together, and a slow link would then be idle for a round trip after each window.
 YAMUX_STALL_S = 5.0
 """Seconds after which a write fails if flow control blocks it, as it does in py-libp2p."""
 
-BURST_S = 0.02
-"""Burst allowance of the emulated link's token bucket, in seconds. It makes up for late timers."""
+BURST_S = 0.25
+"""Lateness of its timers that a rate-limited link makes up for while it has frames to send."""
+
+IDLE_BURST_S = 0.001
+"""Transmission time that a rate-limited link saves up while idle, which is one tick of a timer."""
+
+SLICE_S = 0.01
+"""Longest transmission time of one write on a rate-limited link. A new rate applies after it."""
 
 _FRAMES_PER_TURN = 64
 """Number of frames delivered before yielding to other trio tasks."""
@@ -98,8 +104,6 @@ class LinkLimits:
     """Time allowed for sending the queued frames when a link is closed gracefully."""
     silence_s: float = 5.0
     """Time that it takes to notice a peer's close while the emulated link is cut."""
-    rate_mbps: float | None = None
-    """The emulated sending rate in Mbit/s, or None for no limit."""
 
 
 @dataclass(slots=True)
@@ -127,6 +131,7 @@ class LinkStream:
             drops the data. With None, frames are delivered at once.
         room: Awaited before each delivery, which applies backpressure to the sender.
         is_full: Returns whether `room` would wait. If not, the delivery does without it.
+        rate_bps: Returns the emulated sending rate in bits per second, or None for no limit.
     """
 
     def __init__(
@@ -137,6 +142,7 @@ class LinkStream:
         delay: Callable[[], float] | None = None,
         room: Callable[[], Awaitable[None]] | None = None,
         is_full: Callable[[], bool] | None = None,
+        rate_bps: Callable[[], float | None] | None = None,
     ) -> None:
         self.counts = LinkCounts()
         self.code: str | None = None
@@ -146,16 +152,19 @@ class LinkStream:
         self._deliver = deliver
         self._limits = limits
         self._delay = delay
+        self._rate_bps = rate_bps
         self._room = room
         self._is_full = is_full or (lambda: room is not None)
         self._decoder = FrameDecoder()
         self._undelivered: deque[bytes] = deque()
         """The frames of the last read that have to wait for room or for the emulated delay."""
+        self._due = -math.inf
+        """The trio time at which the emulated delay of the last read ends."""
         self._outbox = Outbox(limits.outbox_frames_max, limits.outbox_bytes_max)
         self._idle_writer = trio.lowlevel.ParkingLot()
         self._held = LightDelayQueue(limits.held_frames_max, limits.held_bytes_max)
-        self._free_at = -math.inf
-        """The trio time at which the rate-limited link will have sent everything written so far."""
+        self._free_at: float | None = None
+        """The trio time at which a rate-limited link ends its latest write, or None if idle."""
         self._held_code = ""
         """The code with which to close once all delayed frames are delivered, or "" if
         not closing.
@@ -212,6 +221,7 @@ class LinkStream:
                 if self._outbox:
                     await self._send_batch(WRITE_BYTES_MAX)
                     continue
+                self._free_at = None
                 await self._idle_writer.park()
                 if len(self._outbox) > 1 and self._outbox.bytes >= SPLIT_BYTES_MIN:
                     await self._send_batch(min(WRITE_BYTES_MAX, self._outbox.bytes * 2 // 3))
@@ -219,14 +229,22 @@ class LinkStream:
             await self._stream.finish()
 
     async def _send_batch(self, bytes_max: int) -> None:
+        rate_bps = self._rate_bps() if self._rate_bps else None
+        if rate_bps is not None:
+            bytes_max = min(bytes_max, math.ceil(SLICE_S * rate_bps / 8))
         batch, frames = self._outbox.take(bytes_max)
-        if self._limits.rate_mbps is not None:
-            begin = max(self._free_at, trio.current_time() - BURST_S)
-            self._free_at = begin + len(batch) * 8e-6 / self._limits.rate_mbps
-            await trio.sleep_until(self._free_at)
+        if rate_bps is not None:
+            await self._pace(len(batch) * 8 / rate_bps)
         if self._stream.write_nowait(batch) or await self._drain():
             self.counts.bytes_out += len(batch)
             self.counts.frames_out += frames
+
+    async def _pace(self, transmission_s: float) -> None:
+        """Wait for as long as the emulated link needs for a write, by a token bucket."""
+        now = trio.current_time()
+        begin = now - IDLE_BURST_S if self._free_at is None else max(self._free_at, now - BURST_S)
+        self._free_at = begin + transmission_s
+        await trio.sleep_until(self._free_at)
 
     async def _drain(self) -> bool:
         """Wait for a blocked write, and return whether it succeeded. If not, the link ends."""
@@ -251,9 +269,8 @@ class LinkStream:
         code = "peer-closed"
         try:
             while await self._stream.feed(self._on_data):
-                due = trio.current_time() + (self._delay() if self._delay else 0.0)
                 while self._undelivered:
-                    await self._on_frame(self._undelivered.popleft(), due)
+                    await self._on_frame(self._undelivered.popleft(), self._due)
                 self._decoder.check()
             self._decoder.close()
         except ProtocolError as error:
@@ -266,12 +283,17 @@ class LinkStream:
         """Deliver the frames that `data` completes, or return False if `_receive` has to go on."""
         self.counts.bytes_in += len(data)
         frames = self._undelivered
+        is_held = False
+        if self._delay is not None:
+            delay_s = self._delay()
+            self._due = trio.current_time() + delay_s
+            is_held = delay_s > 0 or len(self._held) > 0
         try:
             frames += self._decoder.feed(data)
             self._decoder.check()
         except ProtocolError:
             return False  # The decoder raises it again, after the valid frames are delivered.
-        while frames and self._delay is None and self.code is None and not self._is_full():
+        while frames and not is_held and self.code is None and not self._is_full():
             self.counts.frames_in += 1
             self._deliver(frames.popleft())
         return not frames

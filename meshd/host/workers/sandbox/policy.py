@@ -26,6 +26,7 @@ import msgspec
 
 import meshd
 from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.config import SandboxLevel
 from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.sandbox.confinement import Confinement
@@ -45,7 +46,7 @@ DEVICE_FOLDER = Path("/dev")
 _DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "nvgpu", "davinci*")
 """Patterns for the names in /dev of GPUs and neural processors."""
 
-_LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
+_LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db", LABORATORY)
 """The entries of a home that are hidden even if they are symbolic links to another place."""
 
 

@@ -42,13 +42,14 @@ function Connect() {
 }
 
 export function Overview({ snapshot }) {
-  const { me, routes, has_orbits, faults } = mesh.scene;
+  const { me, routes, has_orbits, faults, fault_kinds } = mesh.scene;
   const nodes = [...snapshot.nodes.values()].sort(
     (a, b) => !stateOf(a) - !stateOf(b) || (b.allocated ?? 0) - (a.allocated ?? 0),
   );
   const guests = [...mesh.work.jobs].filter(([, job]) => job.origin === "guest").reverse();
-  const named = (ids) => (
+  const named = (ids, value) => (
     <Row
+      value={value}
       title={
         <Go kind={ids[1] ? "pair" : "node"} ids={ids}>
           {ids.join(" and ")}
@@ -140,7 +141,11 @@ export function Overview({ snapshot }) {
           <Connect />
         </>
       )}
-      <List title="Failed by hand" items={faults ?? []} row={named} />
+      <List
+        title="Injected faults"
+        items={faults ?? []}
+        row={(ids, index) => named(ids, fault_kinds?.[index])}
+      />
       <List
         title="Failed links"
         items={snapshot.failed}

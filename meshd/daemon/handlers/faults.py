@@ -1,0 +1,99 @@
+"""API handlers that inject, end and list the faults of an emulated mesh."""
+
+from __future__ import annotations
+
+from meshd.daemon.api.schema.faults import FaultList, FaultRequest, FaultRow
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.link_faults import end_names
+from meshd.host.adapters.laboratory_folder import InjectedFault
+from meshd.orbits.sky.timescale import format_time
+from protocols.errors import InputError, MeshError
+from protocols.types import MILLISECOND, NodeId
+
+
+class FaultsApi:
+    """The handlers of `/v1/faults`, which act on the daemon's `Laboratory`."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        self._laboratory = context.laboratory
+
+    def list_faults(self) -> FaultList:
+        """List the injected faults. Every earlier change of a local mesh is then in force here.
+
+        Raises:
+            MeshError: "unreadable-file" if the faults of the local mesh cannot be read.
+        """
+        laboratory = self._laboratory
+        laboratory.refresh()
+        if laboratory.read_error is not None:
+            raise laboratory.read_error
+        rows = [
+            FaultRow(
+                nodes=end_names(self._context, fault),
+                since=format_time(fault.since),
+                cut=fault.cut,
+                delay_ms=None if fault.delay_ns is None else fault.delay_ns / MILLISECOND,
+                rate_bps=fault.rate_bps,
+            )
+            for fault in laboratory.state.faults
+        ]
+        return FaultList(shared=laboratory.folder is not None, faults=rows)
+
+    async def set_fault(self, request: FaultRequest) -> FaultRequest:
+        """Cut, slow or restore the link between two nodes, or cut or restore one node.
+
+        Raises:
+            NotFound: "unknown-node" if a node is unknown.
+            InputError: "bad-request" or "bad-link-shape" if a delay or a rate cannot apply.
+            MeshError: "no-laboratory" if this daemon cannot inject or end that fault, or
+                "capability-refused" if the caller does not own the local mesh.
+        """
+        laboratory = self._laboratory
+        if laboratory.folder is not None and not self._context.caller.is_owner:
+            message = "only the owner of a local mesh can change its faults: use `meshd local`"
+            raise MeshError("capability-refused", message)
+        laboratory.refresh()
+        ends = tuple(dict.fromkeys(map(self._find, request.nodes)))
+        slows = request.delay_ms is not None or request.rate_bps is not None
+        if slows and not (request.failed and len(ends) == 2):
+            message = 'a delay or a rate needs two different nodes, and "failed": true'
+            raise InputError("bad-request", message)
+        if not request.failed:
+            self._check_restorable(ends)
+            await laboratory.update(lambda state: state.healed(ends))
+            return request
+        delay_ns = None if request.delay_ms is None else round(request.delay_ms * MILLISECOND)
+        since = self._context.clock.real()
+        fault = InjectedFault(ends, since, not slows, delay_ns, request.rate_bps)
+        self._check_injectable(fault)
+        await laboratory.update(lambda state: state.with_fault(fault))
+        return request
+
+    def _find(self, text: str) -> NodeId:
+        """Find a node, which a cut may have kept this daemon from hearing of."""
+        state = self._laboratory.state
+        by_name = {name: node for node, name in state.names.items()}
+        failed = [node for fault in state.faults for node in fault.ends]
+        return by_name.get(text) or self._context.names.find(text, [*state.names, *failed])
+
+    def _check_injectable(self, fault: InjectedFault) -> None:
+        """Refuse a fault that would not take effect. One end can cut a link, but not slow it."""
+        inside = [self._laboratory.includes(node) for node in fault.ends]
+        if not (self._context.takes_faults and any(inside)):
+            message = (
+                "faults need --emulate-light, and a daemon can fail only itself and its own links; "
+                "`meshd local` and `meshd demo` can fail any of their nodes and links"
+            )
+            raise MeshError("no-laboratory", message)
+        if not (fault.cut or all(inside)):
+            message = "to slow a link, start both of its ends with `meshd local up` or `meshd demo`"
+            raise MeshError("no-laboratory", message)
+
+    def _check_restorable(self, ends: tuple[NodeId, ...]) -> None:
+        """Refuse to report the end of a fault that a daemon outside this laboratory may hold."""
+        outside = [node for node in ends if not self._laboratory.includes(node)]
+        if outside and self._laboratory.state.fault_at(ends) is None:
+            names = " or ".join(map(self._context.names.name_of, outside))
+            message = f"this daemon has no such fault; if it was injected at {names}, end it there"
+            raise MeshError("no-laboratory", message)
