@@ -92,6 +92,10 @@ class PacketIds:
         self._count += 1
         return PacketId(f"{self._prefix}{now:x}.{self._count:x}")
 
+    def matches(self, packet: PacketId) -> bool:
+        """Return whether an id begins with this generator's author and label."""
+        return packet.startswith(self._prefix)
+
 
 def answer_id(packet: PacketId, mark: str) -> PacketId:
     """Derive the id of the reply to a packet by appending the suffix `mark` to the packet's id.

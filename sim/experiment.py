@@ -13,7 +13,7 @@ import re
 import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from numbers import Integral
 from pathlib import Path
@@ -29,6 +29,7 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.experiment_mesh import ExperimentMesh as ExperimentMesh
 from sim.drivers.mesh import Mesh
 from sim.drivers.missing_awaits import AwaitWatch, MissingAwait
+from sim.drivers.real_options import RealTimeOptions as RealTimeOptions
 from sim.drivers.scenario_runner import ScenarioRunner as ScenarioRunner
 from sim.drivers.scenario_runner import TimeCallback as TimeCallback
 from sim.drivers.script_loader import Script, loaded_script, nearest_member
@@ -113,11 +114,8 @@ def run_experiment(
     scenario = document.scenario
     setting = replace(setting or prepare(document), folder=document.folder)
     try:
-        check_supported(scenario, driver)
-        if setting.is_lazy and driver != "heap":
-            raise ScenarioError(f"the {driver} driver needs {ALL_WHOLE}", "node.whole")
+        mode = checked_mode(scenario, setting, driver)
         setting = with_truth(setting, scenario, seed)
-        mode = mode_of(scenario, document.folder, driver)
         run = _runner_of(driver, mode, pace or RealTimeOptions(), keep)
         path = document.folder / scenario.script
         with _loaded(path) if scenario.script else nullcontext() as script:
@@ -130,6 +128,14 @@ def run_experiment(
     if isinstance(ended, ScenarioError):
         raise ended
     return ended
+
+
+def checked_mode(scenario: Scenario, setting: Topology, driver: DriverName) -> Mode:
+    """Return the mode in which a driver runs a scenario, or raise `ScenarioError` if it cannot."""
+    check_supported(scenario, driver)
+    if setting.is_lazy and driver != "heap":
+        raise ScenarioError(f"the {driver} driver needs {ALL_WHOLE}", "node.whole")
+    return mode_of(scenario, setting.folder, driver)
 
 
 class ScriptFailed(ScenarioError):
@@ -282,20 +288,10 @@ def _runner_of(
     if driver == "real":
         from sim.drivers import real_time
 
-        return partial(real_time.run_mesh, processes=pace.processes, speed=pace.speed)
+        return partial(real_time.run_mesh, options=pace)
     if driver == "emulator":
         raise ScenarioError("programs are run by `sim.emulator.driver.emulate`, or `meshsim run`")
     raise ScenarioError(f"no driver is called {driver!r}; choose full, heap or real")
-
-
-@dataclass(frozen=True, slots=True)
-class RealTimeOptions:
-    """Options of the real driver, which runs daemons over real sockets in real time."""
-
-    processes: int = 2
-    """Number of processes over which the daemons are distributed."""
-    speed: float = 1.0
-    """Rate of mission time relative to wall-clock time."""
 
 
 def open_scenario(word: str) -> ScenarioFile:

@@ -1,16 +1,16 @@
-"""`Simulation`, a simulated mesh that a notebook or a learning agent creates, steps and closes."""
+"""`Simulation`, a mesh that a notebook, a test or a learning agent creates, steps and closes."""
 
 from __future__ import annotations
 
 import reprlib
 from collections import deque
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from html import escape
 from numbers import Integral
 from os import PathLike, fspath
 from pathlib import Path, PurePath
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 from msgspec import structs
@@ -18,9 +18,12 @@ from msgspec import structs
 from meshd.base.names import did_you_mean
 from protocols.errors import InputError
 from sim.drivers.blocking_mesh import BlockingMesh
-from sim.experiment import drawn_for, open_scenario, prepare
+from sim.drivers.real_options import RealTimeOptions
+from sim.drivers.stepped_run import SteppedRun, start_heap_run
+from sim.experiment import checked_mode, drawn_for, open_scenario, prepare
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult, summarize_failed_run, summarize_run
+from sim.report.atomic import check_writable
 from sim.report.map_data import map_data_of
 from sim.report.run_folder import (
     REPEAT_FILE,
@@ -33,13 +36,17 @@ from sim.report.run_folder import (
 )
 from sim.scenario.actions import ACTIONS
 from sim.scenario.driver_support import check_supported
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
+from sim.scenario.node_selection import select_nodes
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import WHOLE_MODES
 from sim.scenario.script_actions import CALLER, CALLS_FILE, caller_script, script_actions
 from sim.scenario.topology import Topology, with_truth
 from sim.scenario.unused_keys import unused_key_warnings
+
+if TYPE_CHECKING:
+    from meshd.client import Mesh
 
 TOPOLOGIES_MAX = 4
 """Number of the latest scenarios whose orbits and contact plans are kept for further episodes."""
@@ -57,7 +64,7 @@ _TEXTS = {
 
 
 class Simulation(BlockingMesh):
-    """A simulated mesh in the caller's process, with all calls of an experiment and no `await`.
+    """Simulated nodes or real daemons, with all calls of an experiment and no `await`.
 
         with sim.Simulation("quickstart", seed=1) as mesh:
             mesh.run_for(5)
@@ -71,9 +78,16 @@ class Simulation(BlockingMesh):
         actions: `["publish-sky"]` prepares the run for versions of the sky, unless the scenario
             has one. The words of other actions are accepted, and need no preparation.
         trace: Whether to compute the hash of the trace. The run is the same without it.
+        driver: `heap` simulates nodes in this process. `real` starts daemons, for which time passes
+            between calls too, and which have no trace. The remaining arguments need `real`.
+        allow_commands: Let the daemons run the commands and functions that a `client` submits.
+        logs: A folder in which each daemon appends to `NAME.log`. By default it is temporary.
+        processes: Number of processes over which the daemons are distributed.
+        speed: Seconds of mission time for each real second, at most 10.
 
     Raises:
         ScenarioError: If the scenario or another argument is invalid.
+        Unsupported: If the scenario or an argument needs the other driver.
     """
 
     def __init__(
@@ -83,7 +97,18 @@ class Simulation(BlockingMesh):
         *,
         actions: Iterable[str] = (),
         trace: bool = True,
+        driver: Literal["heap", "real"] = "heap",
+        allow_commands: bool = False,
+        logs: str | PathLike[str] | None = None,
+        processes: int = 2,
+        speed: float = 1.0,
     ) -> None:
+        self.homes: Path | None = None
+        """The folder with the home of each real daemon, which `close` removes."""
+        self.logs = None if logs is None else Path(logs).expanduser().absolute()
+        """The folder with the log of each real daemon, which `save` copies."""
+        options = RealTimeOptions(processes, speed, allow_commands, self.logs)
+        _check_driver(driver, options)
         seed = _checked_seed(seed)
         given = _document_of(scenario)
         document, warnings = _for_caller(drawn_for(given, seed), actions)
@@ -91,19 +116,64 @@ class Simulation(BlockingMesh):
         self._files = files_of(document)
         topology = _topology_of(document, self._files)
         try:
-            check_supported(asked, "heap")
-            super().__init__(asked, with_truth(topology, asked, seed), seed, trace=trace)
+            check_supported(asked, "heap")  # No change of driver would cure these faults.
+            if driver == "real":
+                run = self._start_daemons(document, topology, seed, options)
+            else:
+                run = start_heap_run(asked, with_truth(topology, asked, seed), seed, trace=trace)
         except ScenarioError as error:
             raise document.with_location(error) from None
-        unused = unused_key_warnings(asked, document.folder, "heap")
+        super().__init__(run)
+        unused = unused_key_warnings(asked, document.folder, driver)
         for warning in (*warnings, *topology.warnings, *unsent_warnings(asked), *unused):
             self._run.warn(warning)
+
+    def _start_daemons(
+        self, document: ScenarioFile, topology: Topology, seed: int, options: RealTimeOptions
+    ) -> SteppedRun:
+        from sim.drivers.real_run import ControllerThread  # libp2p is slow to import
+        from sim.drivers.real_time import check_possible
+
+        try:
+            checked_mode(document.scenario, topology, "real")
+            check_possible(document.scenario, options)
+        except ScenarioError as error:
+            raise Unsupported(document.with_location(error).message) from None
+        if options.logs:
+            check_writable(options.logs)
+            options.logs.mkdir(parents=True, exist_ok=True)
+        controller = ControllerThread(document.scenario, topology, seed, options)
+        run = controller.start()
+        self.homes = run.mesh.homes
+        self.logs = controller.logs
+        return run
+
+    def client(self, node: str) -> Mesh:
+        """Return a `meshd.client.Mesh` of a real daemon, which also works after its restart.
+
+        Its jobs really run, commands and functions only with `allow_commands`. They and its letters
+        are not among the run's outcomes, and a saved folder cannot repeat them.
+
+        Raises:
+            ScenarioError: If `node` matches no node.
+            Unsupported: If the nodes are simulated.
+        """
+        run = self._run
+        name = select_nodes(run.setting.selectable, str(node), "")[0]
+        if self.homes is None:
+            raise Unsupported('simulated nodes have no `client`: use driver="real"')
+        from meshd.client import Mesh
+        from meshd.demo.fleet import home_name  # libp2p is slow to import
+
+        run.script.trouble = "it has used `client`"
+        return Mesh(self.homes / home_name(name))
 
     def __repr__(self) -> str:
         if self._open is None:
             return "<Simulation, closed>"
         name = self._open.scenario.name
-        return f"<Simulation {name!r}, seed {self.seed}, at {self.now_s:g} s>"
+        homes = f", homes in {self.homes}" if self.homes else ""
+        return f"<Simulation {name!r}, seed {self.seed}, at {self.now_s:g} s{homes}>"
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -157,7 +227,7 @@ class Simulation(BlockingMesh):
 
     def _outcome(self) -> Outcome:
         run = self._run
-        outcome: Outcome = run.stepper.call(run.outcome_after_error if run.failure else run.outcome)
+        outcome = run.outcome_so_far()
         if run.failure:
             outcome = structs.replace(outcome, broken=(*outcome.broken, run.failure))
         if run.script.trouble:
@@ -179,6 +249,7 @@ class Simulation(BlockingMesh):
             chart=map_data_of(run.setting, scenario.start, outcome),
             topology=run.setting,
             files={**self._files, CALLS_FILE: run.script.source.encode()},
+            logs=self.logs,
         )
 
 
@@ -200,6 +271,21 @@ def _page_of(run: SavedRun) -> str:
     from sim.report.run_report import report_of  # matplotlib is slow to import
 
     return report_of(run)
+
+
+def _check_driver(driver: str, options: RealTimeOptions) -> None:
+    if driver not in ("heap", "real"):
+        raise ScenarioError(f'the driver of a Simulation is "heap" or "real", not {driver!r}')
+    for key, kinds, expected in (
+        ("allow_commands", bool, "True or False"),
+        ("processes", int, "a whole number"),
+        ("speed", int | float, "a number"),
+    ):
+        if not isinstance(value := getattr(options, key), kinds):
+            raise ScenarioError(f"`{key}` must be {expected}, but is {reprlib.repr(value)}")
+    for key, default in asdict(RealTimeOptions()).items() if driver == "heap" else ():
+        if getattr(options, key) != default:
+            raise Unsupported(f'simulated nodes do not take `{key}`: use driver="real"')
 
 
 def _checked_seed(seed: object) -> int:

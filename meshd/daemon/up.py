@@ -196,7 +196,7 @@ async def _main(
                 started(to_builtins(daemon.api.nodes.identity()))
             else:
                 daemon.driver.report(reset)
-            life.start_soon(_log, daemon)
+            life.start_soon(write_log, daemon, LogFile(home, json=config.log_json))
             freeze_garbage()
             notify_systemd("READY=1")
         nursery.cancel_scope.cancel()
@@ -213,9 +213,8 @@ async def _live(
     scope.cancel()
 
 
-async def _log(daemon: Daemon) -> None:
+async def write_log(daemon: Daemon, file: LogFile) -> None:
     """Write link events, job events and errors to the log file, including those from startup."""
-    file = LogFile(daemon.home, json=daemon.config.log_json)
     async for row in daemon.api.events.read(FollowRequest("yes"), for_log=True):
         file.write(row)
 

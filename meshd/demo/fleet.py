@@ -61,10 +61,8 @@ class DaemonFleet:
     _tasks: dict[str, _DaemonTask] = field(default_factory=dict)
 
     def home(self, name: str) -> Path:
-        """Return the home directory of the named daemon, with unsafe characters escaped."""
-        return self.folder / re.sub(
-            r"^\.|[/%\x00]", lambda c: f"%{ord(c[0]):02X}", name.replace(" ", "-")
-        )
+        """Return the home directory of the named daemon."""
+        return self.folder / home_name(name)
 
     async def start(
         self, name: str, config: Config, plan_source: PlanSource | None = None
@@ -137,6 +135,11 @@ class DaemonFleet:
         """Return the name of the running daemon with this node id, or the id if there is none."""
         names = (n for n, daemon in self.daemons.items() if daemon.identity.node_id == node)
         return next(names, node)
+
+
+def home_name(name: str) -> str:
+    """Return the name of a daemon's home directory, with unsafe characters escaped."""
+    return re.sub(r"^\.|[/%\x00]", lambda c: f"%{ord(c[0]):02X}", name.replace(" ", "-"))
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ import typer
 
 from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
+from meshd.cli.scratch_folder import scratch_folder
 from meshd.host.adapters.access_files import BUNDLED
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
@@ -59,6 +60,7 @@ from sim.report.driver_table import driver_rows, parity_rows
 from sim.report.flow_scene import flow_topology
 from sim.report.map_data import map_data_of
 from sim.report.run_folder import (
+    LOGS_FOLDER,
     REPORT_FILE,
     RESULT_FILE,
     FinishedRun,
@@ -165,9 +167,9 @@ def run(
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
         if drivers == ("emulator",):
             return run_programs(document, overrides, seed, folders.get("emulator"), json)
-        options = RealTimeOptions(processes, speed)
+        real = _real_options(processes, speed, folders.get("real"))
         stoppable = nullcontext if "real" in drivers else interruptible  # `real` cleans up itself
-        with stoppable(), output_to_stderr() if json else nullcontext():
+        with real as options, stoppable(), output_to_stderr() if json else nullcontext():
             runs = [
                 _run_driver(document, overrides, each, seed, options, folders.get(each))
                 for each in drivers
@@ -187,6 +189,19 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     print_status(*(f"report: {folder / REPORT_FILE}" for folder in folders.values()))
     _exit_unless_met(results, parities)
+
+
+@contextmanager
+def _real_options(processes: int, speed: float, folder: Path | None) -> Iterator[RealTimeOptions]:
+    """Yield the real driver's options, with a place for logs if its run is saved in `folder`."""
+
+    def announce(homes: Path) -> None:
+        print_status(f"homes, until the run ends: {homes}")
+        if folder:
+            print_status(f"logs: {logs}, and afterwards {folder / LOGS_FOLDER}")
+
+    with scratch_folder() if folder else nullcontext() as logs:
+        yield RealTimeOptions(processes, speed, logs=logs, on_homes=announce)
 
 
 def _parities(document: ScenarioFile, outcomes: Sequence[Outcome]) -> list[ParityResult]:
@@ -380,7 +395,8 @@ def _run_driver(
 
     def finished(result: RunResult, outcome: Outcome) -> FinishedRun:
         chart = map_data_of(topology, scenario.start, outcome)
-        return FinishedRun(document, changes, result, outcome, chart, trace, topology, files)
+        parts = (document, changes, result, outcome, chart, trace, topology, files)
+        return FinishedRun(*parts, logs=options.logs if driver == "real" else None)
 
     try:
         with progress_of(scenario, topology, driver, mode) as report:

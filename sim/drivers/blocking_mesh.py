@@ -7,30 +7,18 @@ checkers its signature, so a call is defined only once.
 from __future__ import annotations
 
 import inspect
+import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, wraps
-from time import perf_counter
 from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
-from meshd.core.roster import forget_statements
 from meshd.orbits.contacts.plan import ContactPlan
-from protocols.errors import MeshError
-from protocols.tag import tag_of
-from protocols.types import SECOND, Instant
-from sim.drivers.call_script import CallScript
-from sim.drivers.discrete_event import NodeMesh
+from protocols.types import Instant
 from sim.drivers.experiment_mesh import ExperimentMesh
-from sim.drivers.scenario_runner import ScenarioRunner
-from sim.drivers.stepping import Stepper
-from sim.engine.identity import forget_signatures
-from sim.invariants.checker import Violation
+from sim.drivers.stepped_run import SteppedRun
 from sim.outcomes.outcome import PairContacts
-from sim.scenario.actions import Action, ApplicationAction
 from sim.scenario.errors import ScenarioError
-from sim.scenario.modes import mode_of
-from sim.scenario.schema import Scenario
-from sim.scenario.topology import Topology
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -84,7 +72,7 @@ def _reusable(value: Any) -> Any:
 
 
 class BlockingMesh:
-    """A mesh of the `heap` driver whose calls return when they are done. It needs no event loop."""
+    """A mesh whose calls return when they are done. Its caller needs no event loop."""
 
     names: Final[tuple[str, ...]] = _property(ExperimentMesh.names)
     stations: Final[tuple[str, ...]] = _property(ExperimentMesh.stations)
@@ -136,20 +124,12 @@ class BlockingMesh:
     metrics = _blocking(ExperimentMesh.metrics)
     table = _blocking(ExperimentMesh.table)
 
-    def __init__(self, scenario: Scenario, topology: Topology, seed: int, *, trace: bool) -> None:
-        mode = mode_of(scenario, topology.folder, "heap")
-        stepper = Stepper()
-        # Each seed has other node ids, with which these caches would fill tens of megabytes.
-        for forget in (forget_statements, forget_signatures, tag_of.cache_clear):
-            stepper.on_close.callback(forget)
-        self._release = weakref.finalize(self, stepper.close)
-        try:
-            nodes: NodeMesh = stepper.call(partial(NodeMesh, scenario, topology, seed, mode))
-            stepper.on_close.callback(nodes.close)
-            self._open: SteppedRun | None = SteppedRun(scenario, topology, nodes, stepper, trace)
-        except BaseException:
-            self._release()
-            raise
+    def __init__(self, run: SteppedRun) -> None:
+        self._release = weakref.finalize(self, run.stepper.close)
+        self._open: SteppedRun | None = run
+        self._failed_claims = run.failed_claims
+        self.driver = run.mesh.driver
+        """The name of the driver: `heap` or `real`."""
         self.seed = self._run.calls.seed
         """The random seed of this run."""
         self.parameters = self._run.calls.parameters
@@ -163,8 +143,17 @@ class BlockingMesh:
             raise ScenarioError("this simulation is closed: use it before `close`, or make another")
         return self._open
 
+    @property
+    def failed_claims(self) -> tuple[str, ...]:
+        """The descriptions of the claims that were false. They can be read after `close` too."""
+        return tuple(self._failed_claims)
+
     def close(self) -> None:
-        """Release the nodes, without advancing time or saving. A second call does nothing."""
+        """Release the nodes, without advancing time or saving. A second call does nothing.
+
+        Raises:
+            MeshError: If real daemons or their timeline have failed since the last call.
+        """
         self._open = None
         self._release()
 
@@ -172,65 +161,9 @@ class BlockingMesh:
         return self
 
     def __exit__(self, *error: object) -> None:
+        """Close the mesh, and warn of each false claim unless `finish` has given the verdict."""
+        has_verdict = self._open is not None and self._open.is_finished
         self.close()
-
-
-class SteppedRun(ScenarioRunner):
-    """The runner of a `BlockingMesh`, which also remembers the calls and whether they may go on."""
-
-    def __init__(
-        self, scenario: Scenario, topology: Topology, nodes: NodeMesh, stepper: Stepper, trace: bool
-    ) -> None:
-        super().__init__(scenario, topology, nodes, stepper.on_progress)
-        self.stepper = stepper
-        self.calls = ExperimentMesh(self)
-        self.script = CallScript(has_sky_versions=nodes.sky_operator is not None)
-        self.wall_s = 0.0
-        """The real time that the calls which change the run have taken."""
-        self.is_finished = False
-        self.failure = ""
-        """The exception that has left the nodes in the middle of an event, or "" if none has."""
-        self._world = nodes.world
-        self._world.trace.is_hashed = trace
-
-    def change(
-        self, function: Callable[[], Any], record: Callable[..., None] = lambda was_refused: None
-    ) -> Any:
-        """Perform a call that may change the run, record it, and return its result.
-
-        Raises:
-            ScenarioError: If the run has finished or failed.
-        """
-        if self.failure or self.is_finished:
-            reason = self.failure or "the run has finished"
-            raise ScenarioError(f"{reason}; read or save this simulation, or make another")
-        began = perf_counter()
-        before = self._world.trace.count
-        was_refused = False
-        try:
-            return self.stepper.call(function)
-        except BaseException as error:
-            is_fatal = isinstance(error, Violation) or not isinstance(error, Exception)
-            was_refused = not is_fatal and (
-                isinstance(error, MeshError) or self._world.trace.count == before
-            )
-            if not was_refused:
-                after_s = (self.mesh.now - self.mesh.start) / SECOND
-                cause = f"{type(error).__name__}: {error}".removesuffix(": ")
-                self.failure = f"the run was stopped after {after_s:g} s by {cause}"
-            raise
-        finally:
-            self.wall_s += perf_counter() - began
-            record(was_refused=was_refused)
-
-    async def act(self, action: Action) -> str:
-        if isinstance(action, ApplicationAction):
-            await self.stepper.move_to_own_thread()
-        return await super().act(action)
-
-    def warn_at_line(self, message: str) -> None:
-        where = self.stepper.calling_line()
-        self.warn(f"{where}: {message}", where)
-
-    def measure(self, name: str, value: float, where: str = "") -> None:
-        super().measure(name, value, self.stepper.calling_line())
+        for claim in () if has_verdict or any(error) else self.failed_claims:
+            message = f"a claim is false with seed {self.seed}: {claim}"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)

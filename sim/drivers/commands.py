@@ -106,6 +106,12 @@ class UploadBlob(Command[Cid], frozen=True):
     data: bytes
 
 
+class MarkModelled(Command[None], frozen=True):
+    """Declares blobs to be a scenario's synthetic files, which no real worker could run."""
+
+    cids: tuple[Cid, ...]
+
+
 class PostRequest(Command[Duration], frozen=True):
     """Passes a user's request to its daemon. The reply is that of `ClientRequest.patience_at`."""
 
@@ -208,6 +214,7 @@ AnyCommand: TypeAlias = (
     | SendLetter
     | UploadJob
     | UploadBlob
+    | MarkModelled
     | PostRequest
     | AwaitAnswer
     | PublishFile

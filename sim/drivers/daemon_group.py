@@ -30,8 +30,10 @@ from meshd.host.config import MEMORY_MB_MAX, Config
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.errors import MeshError
+from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
+from protocols.packet_labels import PacketLabel
 from protocols.record import Record
 from protocols.types import SECOND, Cid, Duration, Instant, PacketId
 from sim.drivers.commands import (
@@ -47,6 +49,7 @@ from sim.drivers.commands import (
     KeepLink,
     KillDaemon,
     LoadRecords,
+    MarkModelled,
     PostRequest,
     PublishFile,
     SendLetter,
@@ -127,6 +130,7 @@ class LocalDaemonGroup:
             UploadJob: self._upload_job,
             PublishFile: self._publish_file,
             UploadBlob: lambda command: _store(self._running(command.name), command.data),
+            MarkModelled: lambda command: environment.modelled_blobs.update(command.cids),
             KillDaemon: self._kill,
             SetPartitions: environment.set_partitions,
             SetImpairment: environment.set_impairment,
@@ -183,6 +187,7 @@ class LocalDaemonGroup:
             memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
             compute_speed=computer.work_policy().speed,
             craft="none" if craft is None else craft.name,
+            allow_command=self._environment.options.allow_commands,
             **_storage_settings(computer.storage),
         )
         if isinstance(self._environment, RealEnvironment):
@@ -203,6 +208,9 @@ class LocalDaemonGroup:
             self._on_notification(notification, self.now)
             if isinstance(notification, LetterArrived):
                 if payload := letter_payload(daemon.node, notification):
+                    scenario_ids = PacketIds(payload.source, PacketLabel.SIMULATED_APPLICATION)
+                    if not scenario_ids.matches(payload.packet):
+                        return False  # A client has sent it, and a client will read it.
                     self._on_notification(payload, self.now)
                 taken = LetterTaken(notification.number)
                 self._environment.call_at(

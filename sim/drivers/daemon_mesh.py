@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from meshd.base.units import parse_offset
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.states import JobView
-from protocols.errors import InputError
 from protocols.forward import PacketIds
 from protocols.packet_labels import PacketLabel
 from protocols.types import Instant, JobId, NodeId, PacketId
@@ -75,6 +74,7 @@ from sim.scenario.actions import (
     Start,
 )
 from sim.scenario.driver_support import unsupported_reason
+from sim.scenario.errors import Unsupported
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -167,11 +167,13 @@ class DaemonMesh(ABC):
             self.recorder.on_arrival = scope.cancel
             await self.run_until(at)
 
-    async def act(self, action: Action) -> str:
+    def check_possible(self, action: Action) -> None:
         if why := unsupported_reason(action, self.driver):
             word = type(action).__struct_config__.tag
-            message = f"the {self.driver} driver cannot {word!r}: {why}"
-            raise InputError("unsupported-action", message)
+            raise Unsupported(f"the {self.driver} driver cannot {word!r}: {why}")
+
+    async def act(self, action: Action) -> str:
+        self.check_possible(action)
         if self._log.awaits_convergence and isinstance(action, LifecycleAction):
             self._log.observe(await self._census(), self.now)
         return await self._table[type(action)](action) or ""
@@ -280,6 +282,7 @@ class DaemonMesh(ABC):
         return self._alive.get(name, "")
 
     async def _start_and_connect(self, names: tuple[str, ...]) -> None:
+        names = tuple(name for name in names if name not in self._alive)
         await self._start_daemons(names)
         await self._introduce(names)
         await self._connect_cables(names)

@@ -10,6 +10,7 @@ import os
 import sys
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +19,13 @@ import trio
 import trio.lowlevel
 
 from meshd.core import LetterKept, LetterSettled, Note, PayloadArrived, PayloadLost, ReportJob
+from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
-from meshd.daemon.up import first_error
+from meshd.daemon.up import first_error, write_log
 from meshd.demo.fleet import HeldClock, open_fleet
+from meshd.host.adapters.log_file import LogFile
+from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.queries.warm_up import load_compiled
 from protocols.errors import MeshError
 from protocols.types import Instant
@@ -37,6 +42,7 @@ from sim.drivers.process_channel import (
     ProcessSetup,
     ToProcess,
 )
+from sim.scenario.hardware import computers_of
 from sim.scenario.topology import Topology, build_topology
 
 UNSENT_MESSAGES_MAX = 65_536
@@ -49,6 +55,8 @@ class DaemonProcess:
     def __init__(self, channel: ProcessChannel[ToProcess]) -> None:
         self._channel = channel
         self._send, self._unsent = trio.open_memory_channel[FromProcess](UNSENT_MESSAGES_MAX)
+        self._logging: dict[str, trio.CancelScope] = {}
+        """The scope of the task that writes each daemon's log, by the daemon's name."""
 
     async def run(self) -> None:
         """Read the setup message, then execute commands until the controller closes the pipe."""
@@ -62,8 +70,8 @@ class DaemonProcess:
             await self._serve(setup, setting)
         finally:
             with suppress(OSError):
-                # The processes share the parent folder, so only the last to exit can remove it.
-                Path(setup.homes_folder).parent.rmdir()
+                # The processes share the folder, so only the last to exit can remove it.
+                await trio.Path(setup.homes_folder).rmdir()
 
     async def _serve(self, setup: ProcessSetup, setting: Topology) -> None:
         scenario = setup.scenario
@@ -71,15 +79,28 @@ class DaemonProcess:
             nursery.start_soon(self._send_all)
             clock = HeldClock(scenario.start, setup.speed)
             options = EnvironmentOptions.from_scenario(scenario, setting)
-            environment = RealEnvironment(setup.seed, clock, nursery, setting, options)
+            options = replace(options, allow_commands=setup.allow_commands)
+            pool = _worker_pool(setup, setting)
+            await nursery.start(pool.run)
+            environment = RealEnvironment(setup.seed, clock, nursery, setting, options, pool)
             async with open_fleet(environment, Path(setup.homes_folder)) as fleet:
                 group = LocalDaemonGroup(
                     scenario, setting, environment, fleet, self._on_notification
                 )
+                if setup.logs_folder:
+                    logs = Path(setup.logs_folder)
+                    group.on_started = partial(nursery.start_soon, self._log, logs)
                 while (request := await self._channel.receive()) is not None:
                     if isinstance(request, CommandRequest):
                         fleet.nursery.start_soon(self._answer, group, request)
             nursery.cancel_scope.cancel()
+
+    async def _log(self, folder: Path, daemon: Daemon) -> None:
+        """Write a daemon's events to its log, until a restart replaces that daemon."""
+        if earlier := self._logging.get(daemon.name):
+            earlier.cancel()
+        with trio.CancelScope() as self._logging[daemon.name]:
+            await write_log(daemon, LogFile(folder, json=False, name=f"{daemon.home.name}.log"))
 
     async def _answer(self, group: LocalDaemonGroup, request: CommandRequest) -> None:
         try:
@@ -115,6 +136,18 @@ class DaemonProcess:
     async def _send_all(self) -> None:
         async for message in self._unsent:
             await self._channel.send(message)
+
+
+def _worker_pool(setup: ProcessSetup, setting: Topology) -> WorkerPool:
+    """Return a pool with a worker for every slot of the mesh. Each starts at its first shard.
+
+    The workers' files lie beside the homes, where the controller removes them after a crash.
+    """
+    homes = Path(setup.homes_folder)
+    sandbox = Sandbox("basic")
+    sandbox.hide(homes)  # It also holds the homes of the other processes.
+    slots = sum(each.slots for each in computers_of(setup.scenario, setting).values())
+    return WorkerPool(slots, scratch=homes, sandbox=sandbox)
 
 
 async def _main(inbound: int, outbound: int) -> None:

@@ -10,7 +10,7 @@ import trio
 from meshd.core.answers import RequestRefusal
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid, Duration
-from sim.drivers.commands import AwaitAnswer, DaemonGroup, PostRequest, UploadBlob
+from sim.drivers.commands import AwaitAnswer, DaemonGroup, MarkModelled, PostRequest, UploadBlob
 from sim.drivers.mesh import Mesh
 from sim.engine.requests import ClientRequest, PendingRequest, RequestWatcher
 
@@ -47,6 +47,8 @@ class DaemonRequests:
             log.on_answer(pending, RequestRefusal.from_error(error), self._mesh.now)
             return
         post = PostRequest(pending.number, request, (*stored, *uploaded))
+        for each in dict.fromkeys(map(self._group_of, self._mesh.names)):
+            await each.execute(MarkModelled(post.cids))
         pending.repeat = partial(self._nursery.start_soon, self._repeat, pending, post)
         await self._post(pending, post)
 

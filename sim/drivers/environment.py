@@ -30,10 +30,10 @@ from meshd.host.workers.pool import WorkerPool
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
 from protocols.cipher import Cipher
-from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.commands import SetClockSkew, SetImpairment, SetPartitions
-from sim.drivers.shard_workers import TimedWorkers
+from sim.drivers.shard_workers import MixedWorkers, TimedWorkers
 from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
 from sim.engine.identity import key_seed, node_id
@@ -66,6 +66,8 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         self.run_seed = seed
         self.options = options
         self.medium = Medium(seed, plan, options.loss, truth=options.truth)
+        self.modelled_blobs: set[Cid] = set()
+        """The synthetic files of the scenario's jobs and services."""
         self._plan = plan
         self._ends: dict[str, int] = {}
         self._lives: Counter[str] = Counter()
@@ -239,9 +241,8 @@ class SimulatedEnvironment(ExperimentEnvironment):
 class RealEnvironment(ExperimentEnvironment):
     """A daemon environment with real sockets, on which frames are delayed by their light time.
 
-    Shards are modelled: each takes its estimated run time on the mission clock, so jobs are placed
-    and finish as under the other drivers. Real worker processes, which take two seconds each to
-    import their modules, are used by `meshd demo` and by the daemon's tests instead.
+    A scenario's shards are modelled: each takes its estimated run time on the mission clock, as
+    under the other drivers. Those that clients submit through a control socket run in `pool`.
     """
 
     def __init__(
@@ -251,8 +252,9 @@ class RealEnvironment(ExperimentEnvironment):
         nursery: trio.Nursery,
         setting: Topology,
         options: EnvironmentOptions,
+        pool: WorkerPool,
     ) -> None:
-        super().__init__(seed, clock, WorkerPool(), setting.plan, options)
+        super().__init__(seed, clock, pool, setting.plan, options)
         self.add_hosts(setting.names, setting.cables)
         self._held_clock = clock
         self._nursery = nursery
@@ -311,9 +313,9 @@ class RealEnvironment(ExperimentEnvironment):
         return (light_ns + access_ns) / SECOND / self.clock.speed
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
-        return ModelledWorkers(
-            self.call_after, daemon.blobs, post, speed=self.options.speed_of(daemon)
-        )
+        speed = self.options.speed_of(daemon)
+        modelled = ModelledWorkers(self.call_after, daemon.blobs, post, speed=speed)
+        return MixedWorkers(modelled, super().workers(daemon, post), self.modelled_blobs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,6 +338,8 @@ class EnvironmentOptions:
     """The time by which each node's clock is ahead of the true time, by node name."""
     speeds: Mapping[str, float] = field(default_factory=dict)
     """The computing speed of each host that does not have `speed`, by node name."""
+    allow_commands: bool = False
+    """Whether the daemons run the commands and Python functions that clients submit."""
 
     def speed_of(self, daemon: Daemon) -> float:
         return self.speeds.get(daemon.config.name, self.speed)

@@ -20,7 +20,6 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.types import SECOND, Instant, JobId
-from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh_observer import MeshObserver
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.drivers.script_transfers import ScriptTransfers
@@ -200,8 +199,7 @@ class ExperimentMesh(MeshObserver):
         runner = self._runner
         at = entry.pop("at", None)
         checked = _action(entry, is_bounded=is_bounded)
-        if isinstance(self._mesh, NodeMesh):
-            self._mesh.check_possible(checked)
+        self._mesh.check_possible(checked)
         if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
             self._is_unstarted = False
             await runner.run_until(self.now)

@@ -15,7 +15,7 @@ from sim.lazy_world import LazyWorld
 from sim.outcomes.metrics import RunMetrics, compute_metrics
 from sim.outcomes.node_state import Beliefs, NodeState, ObservedLink, true_state, with_sunlight
 from sim.outcomes.run_tables import RUN_TABLES, Frame, frame_of
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import WHOLE_MODES
 from sim.world import World
@@ -117,8 +117,7 @@ class MeshObserver:
         """Return the mesh of the `heap` driver, for a call that reads the state of its nodes."""
         if not isinstance(self._mesh, NodeMesh):
             reason = "it needs the state of modelled nodes; use the heap driver"
-            message = f"the {self._mesh.driver} driver cannot answer `{call}`: {reason}"
-            raise InputError("unsupported-action", message)
+            raise Unsupported(f"the {self._mesh.driver} driver cannot answer `{call}`: {reason}")
         return self._mesh
 
 

@@ -37,6 +37,10 @@ class ProcessSetup(msgspec.Struct, frozen=True, tag=True):
     seed: int
     speed: float
     """The rate of mission time relative to real time."""
+    logs_folder: str
+    """The folder for the log of each daemon, or "" if no logs are written."""
+    allow_commands: bool
+    """Whether the daemons run the commands and Python functions that clients submit."""
 
 
 class CommandRequest(msgspec.Struct, frozen=True, tag=True):

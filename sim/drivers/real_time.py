@@ -13,7 +13,6 @@ import tempfile
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from shutil import rmtree
 from subprocess import PIPE
 from typing import IO, Any, TypeVar
 
@@ -40,8 +39,11 @@ from sim.drivers.process_channel import (
     ProcessChannel,
     ProcessSetup,
 )
+from sim.drivers.real_options import RealTimeOptions
 from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
+from sim.scenario.actions import Restart
 from sim.scenario.errors import ScenarioError
+from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
@@ -165,11 +167,22 @@ class RealMesh(DaemonMesh):
         seed: int,
         nursery: trio.Nursery,
         speed: float,
+        homes: Path,
     ) -> None:
         super().__init__(scenario, setting, seed, nursery)
         self.clock = HeldClock(scenario.start, speed)
+        self.homes = homes
+        """The temporary folder that holds the home of each daemon."""
+        self.awaits_restarts = False
+        """Whether `restart` returns only when its daemons are up, which delays the timeline."""
         self._late_ns: Duration = 0
         """The longest delay, in mission time, with which a scheduled time has been reached."""
+
+    async def _restart(self, action: Restart) -> None:
+        if self.awaits_restarts:
+            await self._start_and_connect(as_names(action.nodes))
+        else:
+            await super()._restart(action)
 
     async def _start_clock(self) -> None:
         real = self.clock.real() + CLOCK_START_DELAY_NS
@@ -223,16 +236,15 @@ class RealMesh(DaemonMesh):
 
 @asynccontextmanager
 async def open_daemon_processes(
-    count: int, setup: Callable[[Path], ProcessSetup], on_notification: NotificationCallback
+    count: int, setup: ProcessSetup, on_notification: NotificationCallback
 ) -> AsyncIterator[tuple[RemoteDaemonGroup, ...]]:
-    """Start `count` daemon processes, and stop them and delete their folders on exit.
+    """Start `count` daemon processes, and stop them on exit.
 
     Args:
         count: The number of processes.
-        setup: Builds a process's setup message from the folder for its daemons' homes.
+        setup: The first message to each process.
         on_notification: Called with every notification from a daemon and its mission time.
     """
-    folder = Path(tempfile.mkdtemp(prefix="meshd-real-"))
     groups: list[RemoteDaemonGroup] = []
     try:
         async with trio.open_nursery() as nursery:
@@ -240,7 +252,7 @@ async def open_daemon_processes(
                 group = await _start(f"process {number + 1} of {count}", on_notification)
                 groups.append(group)
                 nursery.start_soon(group.read_replies)
-                await group.channel.send(setup(folder / f"process-{number}"))
+                await group.channel.send(setup)
             yield tuple(groups)
             nursery.cancel_scope.cancel()
     finally:
@@ -248,7 +260,6 @@ async def open_daemon_processes(
             async with trio.open_nursery() as nursery:
                 for group in groups:
                     nursery.start_soon(group.close)
-            await trio.to_thread.run_sync(lambda: rmtree(folder, ignore_errors=True))
 
 
 async def _start(name: str, on_notification: NotificationCallback) -> RemoteDaemonGroup:
@@ -272,18 +283,54 @@ def run_mesh(
     setting: Topology,
     seed: int,
     body: Callable[[Mesh], Coroutine[Any, Any, T]],
-    processes: int = 2,
-    speed: float = 1.0,
+    options: RealTimeOptions,
 ) -> T:
     """Run the coroutine function `body` on a new mesh under the `real` driver; return its result.
 
-    This starts its own trio event loop and up to `processes` child processes. `speed` is the rate
-    of mission time relative to real time.
+    This starts its own trio event loop, and raises the errors of `open_mesh`.
+    """
+
+    async def main() -> T:
+        async with open_mesh(scenario, setting, seed, options) as mesh:
+            return await body(mesh)
+
+    try:
+        return trio.run(main)
+    except BaseExceptionGroup as group:
+        raise first_error(group) from None
+
+
+@asynccontextmanager
+async def open_mesh(
+    scenario: Scenario, setting: Topology, seed: int, options: RealTimeOptions
+) -> AsyncIterator[RealMesh]:
+    """Start the daemons of a scenario, and stop them and delete their homes on exit.
 
     Raises:
-        InputError: If `processes` or `speed` is out of range, or the scenario has link loss.
-        MeshError: "yard-died" if a child process exits unexpectedly.
+        InputError: As `check_possible` does.
+        MeshError: "yard-died", in an exception group, if a child process exits unexpectedly.
     """
+    check_possible(scenario, options)
+    count = min(options.processes, len(setting.names))
+    speed = float(options.speed)
+    logs = str(options.logs or "")
+    with tempfile.TemporaryDirectory(prefix="meshd-real-", ignore_cleanup_errors=True) as homes:
+        folder = str(setting.folder)
+        setup = ProcessSetup(scenario, folder, homes, seed, speed, logs, options.allow_commands)
+        async with trio.open_nursery() as nursery:
+            mesh = RealMesh(scenario, setting, seed, nursery, speed, Path(homes))
+            async with open_daemon_processes(count, setup, mesh.recorder.record) as mesh.groups:
+                await mesh.launch()
+                if options.on_homes:
+                    options.on_homes(mesh.homes)
+                yield mesh
+            nursery.cancel_scope.cancel()
+
+
+def check_possible(scenario: Scenario, options: RealTimeOptions) -> None:
+    """Raise `InputError` if an option is out of range, or the scenario has link loss."""
+    processes = options.processes
+    speed = options.speed
     if not 1 <= processes <= PROCESSES_MAX:
         message = f"the number of processes must be from 1 to {PROCESSES_MAX}, not {processes}"
         raise InputError("bad-processes", message)
@@ -293,22 +340,3 @@ def run_mesh(
     if scenario.link.loss:
         why = "loopback TCP has no loss; use the full driver, which models loss as delay"
         raise ScenarioError(f"the real driver needs link.loss = 0: {why}", "link.loss")
-
-    async def main() -> T:
-        def setup(homes: Path) -> ProcessSetup:
-            return ProcessSetup(scenario, str(setting.folder), str(homes), seed, speed)
-
-        async with trio.open_nursery() as nursery:
-            mesh = RealMesh(scenario, setting, seed, nursery, speed)
-            count = min(processes, len(setting.names))
-            async with open_daemon_processes(count, setup, mesh.recorder.record) as groups:
-                mesh.groups = groups
-                await mesh.launch()
-                result = await body(mesh)
-            nursery.cancel_scope.cancel()
-        return result
-
-    try:
-        return trio.run(main)
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None

@@ -1,13 +1,13 @@
-"""Runs shards on real workers in simulated time, and reports each at its estimated finish time."""
+"""The worker ports with which the daemons of an experiment run shards on real workers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import replace
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
 from meshd.core.ports import WorkerPort
-from protocols.types import Duration
+from protocols.types import Cid, Duration
 from sim.engine.modelled_shards import CallAfter, PostEvent
 
 
@@ -67,3 +67,32 @@ class TimedWorkers:
         self._runs.clear()
         self._results.clear()
         self._inner.close()
+
+
+class MixedWorkers:
+    """A `WorkerPort` that models the shards of a scenario, and really runs those of clients.
+
+    Args:
+        modelled_blobs: The scenario's synthetic files, among which are the programs of its shards.
+    """
+
+    def __init__(
+        self, modelled: WorkerPort, real: WorkerPort, modelled_blobs: Container[Cid]
+    ) -> None:
+        self._modelled = modelled
+        self._real = real
+        self._modelled_blobs = modelled_blobs
+
+    def run(self, shard: RunShard) -> None:
+        # The task of a modelled workflow has no program at all.
+        lacks_model = shard.model is None or shard.model in self._modelled_blobs
+        workers = self._modelled if shard.kind == "onnx" and lacks_model else self._real
+        workers.run(shard)
+
+    def stop(self, run: str) -> None:
+        self._modelled.stop(run)
+        self._real.stop(run)
+
+    def close(self) -> None:
+        self._modelled.close()
+        self._real.close()

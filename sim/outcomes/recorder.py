@@ -149,6 +149,8 @@ class OutcomeRecorder:
                 self.record_report(self.log_of(effect.job, now), effect, now)
             case LetterKept(letter=letter):
                 self.kept_letters.add(letter)
+            case LetterSettled(letter=letter) if letter not in self.letters:
+                pass  # A client of a real daemon has sent it.
             case LetterSettled(letter=letter, code=code) if self.letters[letter].state != "ok":
                 # A delivered letter stays so, even if a restored sender lets its copy expire.
                 self.set_letter_state(self.letters[letter], code)

@@ -78,6 +78,9 @@ PROGRAMS_FOLDER = "programs"
 CAPTURES_FOLDER = "pcap"
 """Name of the subfolder that holds the emulator's packet capture of each site."""
 
+LOGS_FOLDER = "logs"
+"""Name of the subfolder that holds the log of each daemon of the real driver."""
+
 TRACES_FOLDER = "traces"
 """Name of the subfolder that holds a copy of the measured traces that a run replayed."""
 
@@ -127,6 +130,8 @@ class FinishedRun(NamedTuple):
     """
     captures: Path | None = None
     """The temporary folder that holds the emulator's packet captures, if it made any."""
+    logs: Path | None = None
+    """The folder that holds the logs of the real driver's daemons."""
 
     @property
     def record(self) -> RunRecord:
@@ -403,6 +408,9 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
         (folder / PROGRAMS_FOLDER / f"{program.name}.txt").write_bytes(program.output)
     if run.captures is not None:
         shutil.copytree(run.captures, folder / CAPTURES_FOLDER)
+    for log in (*run.logs.glob("*.log"), *run.logs.glob("*.log.1")) if run.logs else ():
+        (folder / LOGS_FOLDER).mkdir(exist_ok=True)
+        shutil.copyfile(log, folder / LOGS_FOLDER / log.name)
     for file, source in run.document.scenario.link.sources or ():
         copy = folder / _copy_of(file, record.asked)
         copy.parent.mkdir(exist_ok=True, parents=True)

@@ -38,6 +38,13 @@ class UnknownId(ScenarioError, RuntimeError):
     """An error for a script that asks about a packet, letter or job that does not exist."""
 
 
+class Unsupported(InputError):
+    """An error for a valid call or scenario that only another driver can perform."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__("unsupported-action", message)
+
+
 @contextmanager
 def at_key(where: str) -> Iterator[None]:
     """Turn any other `MeshError` in the block into a `ScenarioError` about the key `where`."""

@@ -25,8 +25,10 @@ class LogFile:
     The process's standard error may be redirected to the same file, because both only append.
     """
 
-    def __init__(self, home: Path, *, json: bool, bytes_max: int = LOG_BYTES_MAX) -> None:
-        self._path = home / LOG
+    def __init__(
+        self, home: Path, *, json: bool, bytes_max: int = LOG_BYTES_MAX, name: str = LOG
+    ) -> None:
+        self._path = home / name
         self._json = json
         self._bytes_max = bytes_max
 

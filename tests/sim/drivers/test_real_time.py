@@ -20,6 +20,7 @@ from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
 from sim.drivers import real_time
 from sim.drivers.commands import GetSnapshots
+from sim.drivers.real_options import RealTimeOptions
 from sim.drivers.real_time import RealMesh
 from sim.experiment import DriverName, ScenarioRunner, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
@@ -83,7 +84,7 @@ def run_real(
         await do(mesh, runner)
         return await runner.run_to_end()
 
-    return real_time.run_mesh(asked, setting, 1, body, **how)
+    return real_time.run_mesh(asked, setting, 1, body, RealTimeOptions(**how))
 
 
 async def nothing(mesh: RealMesh, runner: ScenarioRunner) -> None:
@@ -254,7 +255,7 @@ def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
 def test_interrupted_it_leaves_no_process_and_no_home(homes: Path, number: signal.Signals) -> None:
     run = [sys.executable, "-m", "sim.cli", "run", "three-drivers", "--driver", "real", "--no-out"]
     with subprocess.Popen(run, stderr=subprocess.PIPE, text=True) as controller:
-        trio.run(_until, lambda: len(list(homes.glob("*/process-*/*/store.db"))) == 9)
+        trio.run(_until, lambda: len(list(homes.glob("*/*/store.db"))) == 9)
         processes = [child.pid for child in psutil.Process(controller.pid).children()]
         assert len(processes) == 2
         controller.send_signal(number)
