@@ -22,11 +22,13 @@ from msgspec import to_builtins
 from meshd.core import Note
 from meshd.daemon.api.schema import FollowRequest, JsonObject
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
+from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.machine_watch import ClockSetBack
 from meshd.daemon.planner import isl_policy_of
 from meshd.daemon.problems import problems_at_start
 from meshd.daemon.restart import Restarter
 from meshd.host.adapters.clock import is_synchronised
+from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.adapters.log_file import LogFile
 from meshd.host.adapters.lost_store import STORE
 from meshd.host.adapters.terminal import working
@@ -171,7 +173,8 @@ async def _main(
     `reset` is the "clock-reset" note to report if this is a restart after the clock was set back,
     and None on the first start.
     """
-    shared = replace(DaemonEnvironment.for_config(config), standalone=True)
+    laboratory = Laboratory(LaboratoryFolder.of_home(home))
+    shared = replace(DaemonEnvironment.for_config(config), standalone=True, laboratory=laboratory)
     with working("meshd: reading the sky"):
         daemon = Daemon(home, config, shared, restarter=restarter)
     if (home / STORE).exists() and not (home / "identity.key").exists():
