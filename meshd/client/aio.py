@@ -12,11 +12,12 @@ from collections.abc import (
     Iterator,
 )
 from concurrent.futures import CancelledError
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from meshd.client.links import events_path
 from meshd.client.mesh import ASK_S, Letter, Mesh
 from meshd.host.jobfiles.schema import Job
 from protocols.letter import INBOX
@@ -64,6 +65,77 @@ class AsyncMesh:
     async def nodes(self) -> list[dict[str, Any]]:
         """Return all nodes that the daemon knows as `KnownNode` records, sorted by name."""
         return await self._run(self._mesh.nodes)
+
+    async def connect(self, address: str) -> dict[str, Any]:
+        """Open a standing link, and return its `ConnectAnswer` record once it is up.
+
+        Args:
+            address: The other daemon's multiaddr.
+
+        Raises:
+            MeshError: "bad-address", "dial-refused", or another error of `Mesh.connect`.
+        """
+        return await self._run(partial(self._mesh.connect, address))
+
+    async def disconnect(self, node: str) -> dict[str, Any]:
+        """Remove a standing link at both of its ends, and return a `DisconnectAnswer` record.
+
+        Args:
+            node: Name, site or id of the node at the other end.
+
+        Raises:
+            MeshError: "unknown-node", or "own-node" for the daemon itself.
+        """
+        return await self._run(partial(self._mesh.disconnect, node))
+
+    async def peers(self) -> list[dict[str, Any]]:
+        """Return the daemon's open links as `LinkStatus` records, sorted by the peer's "name"."""
+        return await self._run(self._mesh.peers)
+
+    async def ping(self, node: str, count: int = 1, *, interval_s: float = 1.0) -> dict[str, Any]:
+        """Ping a node and return a `PingAnswer` record. A lost ping does not raise.
+
+        Args:
+            node: Name, site or id of the node.
+            count: Number of pings, from 1 to 100.
+            interval_s: Pause between pings, from 0 to 60 seconds.
+
+        Raises:
+            MeshError: "unknown-node", or another error of `Mesh.ping`.
+        """
+        return await self._run(partial(self._mesh.ping, node, count, interval_s=interval_s))
+
+    async def route(
+        self, source: str, target: str, **options: str | float | None
+    ) -> dict[str, Any]:
+        """Predict the route between two nodes or sites, as `meshd route --json` does.
+
+        Args:
+            source: The node or site at which the route starts.
+            target: The node or site at which it ends.
+            **options: The options of `Mesh.route`, such as `at` and `by`.
+
+        Raises:
+            MeshError: "no-route" with the reason, or another error of `Mesh.route`.
+        """
+        return await self._run(partial(self._mesh.route, source, target, **options))
+
+    async def events(self, *, follow: bool = False) -> AsyncGenerator[dict[str, Any]]:
+        """Iterate over the daemon's last 1,000 events, oldest first.
+
+        Args:
+            follow: Whether to keep yielding new events, until the task is cancelled.
+
+        Yields:
+            Dicts with the time in "at", a kind such as "link-down" in "event", and its details.
+
+        Raises:
+            MeshError: "watchers-full" if too many clients are already following events.
+        """
+        with ExitStack() as request:
+            rows = self._mesh._client.lines(events_path(follow), until=request)
+            while (row := await self._run(partial(next, rows, None))) is not None:
+                yield row
 
     async def submit(self, job: Job | Path, **options: Any) -> str:
         """Submit a job and return its id, without waiting for it to finish.

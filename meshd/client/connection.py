@@ -198,9 +198,15 @@ class Client:
             message = f"the blob {cid} is corrupt or truncated; check the disk of {self._place}"
             raise MeshError("hash-mismatch", message)
 
-    def lines(self, path: str) -> Iterator[Any]:
-        """Send a GET request and yield each object of its NDJSON response as it arrives."""
+    def lines(self, path: str, until: ExitStack | None = None) -> Iterator[Any]:
+        """Send a GET request and yield each object of its NDJSON response as it arrives.
+
+        Closing the stack `until` ends the request, even while another thread waits for a line.
+        """
         with self._ask("GET", path, None, None) as response:
+            if until is not None:
+                channel = until.enter_context(socket.socket(fileno=os.dup(response.fileno())))
+                until.callback(_hang_up, channel)
             while line := response.readline():
                 yield msgspec.json.decode(line)
 
@@ -237,8 +243,7 @@ class Client:
             try:
                 yield request
             finally:
-                with suppress(OSError):  # wakes any thread that is blocked on the socket
-                    connection.sock.shutdown(socket.SHUT_RDWR)
+                _hang_up(connection.sock)
 
     def _json(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> Any:
         return msgspec.json.decode(self.request(method, path, body))
@@ -402,6 +407,12 @@ class _Connection(HTTPConnection):
             return self._answer_s or ANSWER_S
         may_be_full = sys.platform == "darwin" and isinstance(error, ConnectionRefusedError)
         return REFUSED_S if may_be_full else 0.0
+
+
+def _hang_up(channel: socket.socket) -> None:
+    """Shut a socket down, which wakes any thread that is blocked on it."""
+    with suppress(OSError):
+        channel.shutdown(socket.SHUT_RDWR)
 
 
 def _shared_api(home: str | Path | None, daemon: str | None) -> str:

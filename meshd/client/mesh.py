@@ -17,6 +17,7 @@ from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.job_building import build_job
 from meshd.client.job_listing import list_jobs
+from meshd.client.links import LinkCalls
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files, publish_file, remove_files
 from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
@@ -60,7 +61,7 @@ class Letter:
     """The content of the letter."""
 
 
-class Mesh:
+class Mesh(LinkCalls):
     """A blocking client that uses the mesh through one daemon.
 
     An instance is thread-safe, because each call opens its own connection. Methods that take the id
