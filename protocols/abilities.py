@@ -166,3 +166,9 @@ TOKEN_REVOCATION = Ability(V6)
 
 FINAL_REVOCATION = Ability(V7)
 """The node keeps a certificate revoked even if a later revocation list lacks it."""
+
+LINK_REMOVAL = Ability(V7)
+"""The node removes its end of a standing link when it receives `Bye` "disconnected".
+
+Any other node gets no such `Bye` and dials again, of which `meshd disconnect` warns.
+"""

@@ -26,6 +26,9 @@ Features are negotiated by name, so adding one does not require a new protocol v
 INSTANCE_FEATURE = "instance"
 """The additional link feature of a node that sends and understands `Instance` messages."""
 
+REDIAL_FEATURE = "redial"
+"""The mark of a hello that reopens a stored standing link, as opposed to requesting a new one."""
+
 
 class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """The handshake message, which both ends send as the first frame on a new link.

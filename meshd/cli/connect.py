@@ -64,9 +64,13 @@ def connect(
 def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
     """Close a link that was opened with `meshd connect`.
 
+    Either end can remove the link, even while it is down. The other end then stops dialling too.
+
     Example: meshd disconnect bob
     """
     answer = Client(home).post("/v1/disconnect", node=node)
+    if answer.get("warning"):  # Releases up to 0.6.0 have neither this nor `was_wanted`.
+        print_warning(answer["warning"])
     if json:
         print_json(answer)
     elif answer["planned_until"] and answer["linked"]:
@@ -75,7 +79,7 @@ def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
             f"{answer['planned_until']}"
         )
     else:
-        state = "no longer" if answer["was_linked"] else "was not"
+        state = "no longer" if answer["was_linked"] or answer.get("was_wanted") else "was not"
         print_line(f"{state} linked to {answer['name']}")
 
 

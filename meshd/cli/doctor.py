@@ -18,7 +18,7 @@ import typer
 
 from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
-from meshd.cli.problems import describe_group
+from meshd.cli.problems import DOWN_ADVICE, describe_down_links, describe_group
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
 from meshd.host.adapters.craft_files import read_craft
@@ -60,6 +60,7 @@ MILD_PROBLEMS = (
     "clock-wrong",
     "disk-filling",
     "elements-old",
+    "fault-injected",
     "file-lost",
     "file-refused",
     "file-unpublished",
@@ -317,11 +318,16 @@ def _links(status: dict[str, Any]) -> Iterator[Finding]:
             continue  # Already reported among the daemon's problems.
         found = f"{refusal['name']} refuses this node ({refusal['code']}): {refusal['message']}"
         yield Finding("links", "failed", found, "ask its operator what it requires")
+    down = describe_down_links(status)
+    for found in down:
+        yield Finding("links", "warning", found, DOWN_ADVICE)
     missing = status["links_missing"]
     if missing:
         advice = "meshd links shows the plan, and meshd events -f shows why dials fail"
         yield Finding("links", "warning", f"planned, but not up: {', '.join(missing)}", advice)
-    elif status["peers"]:
+    if down or missing:
+        return
+    if status["peers"]:
         yield Finding("links", "ok", f"{status['peers']} up, {status['members']} nodes known")
     elif status["plan"] is None:
         yield Finding("links", "warning", "none", "meshd connect ADDRESS joins a mesh")

@@ -1,10 +1,13 @@
-"""The wording of other nodes' problems, which several commands show."""
+"""The wording of other nodes' problems and of failed links, which several commands show."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from meshd.cli.output import format_duration
+
+DOWN_ADVICE = "check that node and the network, or give the link up with: meshd disconnect NODE"
+"""Advice shown for a standing link that is down."""
 
 _DAY_S = 86_400
 """Number of seconds in a day."""
@@ -24,6 +27,15 @@ def describe_group(group: dict[str, Any]) -> str:
     unnamed = group["nodes"] - len(group["names"])
     more = f" and {unnamed:,} more" if unnamed else ""
     return f"{group['nodes']:,} nodes ({', '.join(group['names'])}{more}), such as {text}"
+
+
+def describe_down_links(status: dict[str, Any]) -> list[str]:
+    """Describe each standing link that is down according to a `DaemonStatus`, in one line."""
+    return [
+        f"the link to {link['name']} has been down since {link['since']}: "
+        f"{link['message']} [{link['code']}]"
+        for link in status.get("links_down", ())  # Releases up to 0.6.0 do not report them.
+    ]
 
 
 def format_age(age_s: float) -> str:

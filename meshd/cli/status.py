@@ -24,9 +24,10 @@ from meshd.cli.output import (
     print_records,
     print_result,
 )
-from meshd.cli.problems import describe_group, format_age
+from meshd.cli.problems import DOWN_ADVICE, describe_down_links, describe_group, format_age
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
+from meshd.client.links import events_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.errors import MeshError
@@ -52,7 +53,6 @@ def status(home: Home = None, json: Json = False) -> None:
         return
     recording = answer["recording"]
     jobs = ", ".join(f"{count} {state}" for state, count in answer["jobs"].items() if count)
-    missing = f", {len(answer['links_missing'])} missing" if answer["links_missing"] else ""
     print_fields(
         [
             ("node", f"{answer['name']}  {answer['id']}"),
@@ -68,7 +68,7 @@ def status(home: Home = None, json: Json = False) -> None:
             _sky(answer),
             *_behind(answer),
             ("trust", _trust(answer["trust"])),
-            ("links", f"{answer['peers']} up{missing}; {_members(answer)}"),
+            ("links", f"{_link_counts(answer)}; {_members(answer)}"),
             ("work", _work(answer)),
             *_memory(answer),
             *([("sandbox", describe_sandbox(answer["sandbox"]))] if "sandbox" in answer else []),
@@ -86,6 +86,12 @@ def status(home: Home = None, json: Json = False) -> None:
     _print_problems(answer)
 
 
+def _link_counts(answer: dict[str, Any]) -> str:
+    down = f", {len(answer['links_down'])} down" if answer.get("links_down") else ""
+    missing = f", {len(answer['links_missing'])} missing" if answer["links_missing"] else ""
+    return f"{answer['peers']} up{down}{missing}"
+
+
 def _restored(answer: dict[str, Any]) -> list[tuple[str, str]]:
     """Return a row about the latest restore of the home, if there was one."""
     record = answer.get("restored")  # Releases up to 0.5.0 do not report it.
@@ -99,6 +105,8 @@ def _restored(answer: dict[str, Any]) -> list[tuple[str, str]]:
 def _print_problems(answer: dict[str, Any]) -> None:
     for line in answer["warnings"]:
         print_warning(line)
+    for line in describe_down_links(answer):
+        print_warning(f"{line}; {DOWN_ADVICE}")
     for problem in answer.get("problems", ()):  # Release 0.1.0 does not report problems.
         print_warning(f"{problem['message']}; {problem['advice']}")
     for group in answer.get("node_problems", ()):  # Releases up to 0.4.0 know only their own.
@@ -264,6 +272,7 @@ def peers(home: Home = None, json: Json = False) -> None:
     """List the nodes that are directly linked to this one.
 
     A link whose queue persists is marked as full, with the time that a packet waits for it.
+    A standing link that is down gets a warning; `meshd status --json` lists it in `links_down`.
 
     Example: meshd peers --json | jq '.[].name'
     """
@@ -288,7 +297,10 @@ def peers(home: Home = None, json: Json = False) -> None:
     }
     empty = "no links are up; join another node with: meshd connect ADDRESS"
     print_records(rows, columns, empty, spare=("WAY", "RECEIVED"))
-    for refusal in client.get("/v1/status")["refused_by"]:
+    answer = client.get("/v1/status")
+    for line in describe_down_links(answer):
+        print_warning(line)
+    for refusal in answer["refused_by"]:
         print_status(f"refused by {refusal['name']} ({refusal['code']}): {refusal['message']}")
 
 
@@ -382,7 +394,7 @@ def events(
 
     Example: meshd events -f --only link-up --only link-down
     """
-    for row in Client(home).lines(f"/v1/events?follow={'yes' if follow else 'no'}"):
+    for row in Client(home).lines(events_path(follow)):
         if only and row["event"] not in only:
             continue
         if json:

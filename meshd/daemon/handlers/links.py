@@ -31,6 +31,7 @@ from meshd.network.forwarding.echo import PING_PORT
 from meshd.network.forwarding.handshake import REFUSED
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
+from protocols.abilities import LINK_REMOVAL
 from protocols.errors import InputError, MeshError
 from protocols.forward import CONGESTED, PacketIds, addressed_site
 from protocols.packet_labels import PacketLabel
@@ -143,12 +144,14 @@ class LinksApi:
         )
 
     async def disconnect(self, request: NodeRequest) -> DisconnectAnswer:
-        """Remove the standing link to a node. A planned link stays up until its contact ends."""
+        """Remove a standing link at both ends. A planned link stays up until its contact ends."""
         neighbours = self._node.neighbours
         linked = {neighbour.node for neighbour in neighbours.view()}
-        node = self._names.find(request.node, linked)
+        wanted = {*neighbours.standing_links(), *neighbours.callers}
+        node = self._names.find_listed(request.node, linked | wanted)
         if node == self._me:
             raise InputError("own-node", f"{request.node!r} is this daemon itself")
+        warning = self._redial_warning(node)
         self._driver.post(StandingLinkRequested(node, "", wanted=False))
         planned = self._node.router.contact_end(node, self._clock.now())
         if planned is None:
@@ -159,7 +162,30 @@ class LinksApi:
             was_linked=node in linked,
             linked=neighbours.ready_link(node) is not None,
             planned_until=None if planned is None else format_time(planned),
+            was_wanted=node in wanted,
+            warning=warning,
         )
+
+    def _redial_warning(self, node: NodeId) -> str | None:
+        """Return the reason why the link to a node may return after it is removed, or None."""
+        name = self._names.name_of(node)
+        directory = self._node.router.directory
+        is_earlier = node in directory.members and not directory.supports(node, LINK_REMOVAL)
+        if is_earlier and node in self._node.neighbours.callers:
+            return (
+                f"{name} runs an earlier release, and will dial again; "
+                f"run this there: meshd disconnect {self._me}"
+            )
+        if self._node.config.instance is None and self._node.neighbours.ready_link(node) is None:
+            return (
+                f"{name} is not linked, and will dial again if it made the link; disconnect there"
+            )
+        if node in dict(self._node.bootstrap.view()):
+            return (
+                f"{name} is a bootstrap node, which may be dialled again while no link is up; "
+                f"remove it with: meshd bootstrap rm {node}"
+            )
+        return None
 
     # --- round trips ----------------------------------------------------------------------------
 

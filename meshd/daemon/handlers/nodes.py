@@ -13,6 +13,7 @@ from meshd.base.distribution import installed_version
 from meshd.daemon.api.schema import (
     DaemonIdentity,
     DaemonStatus,
+    DownLink,
     JsonObject,
     KnownNode,
     LatticeSummary,
@@ -89,7 +90,6 @@ class NodesApi:
         context = self._context
         node = self._node
         now = context.clock.now()
-        runs = [run.state for _, run in node.scheduler.runner.view()]
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
         return DaemonStatus(
             **asdict(self.identity()),
@@ -98,6 +98,7 @@ class NodesApi:
             clock_ahead_s=round(median(ahead_ns) / SECOND, 3) if ahead_ns else None,
             uptime_s=round((now - context.started_at) / SECOND / context.clock.speed, 3),
             peers=len(ahead_ns),
+            links_down=self._links_down(now),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
             members=len(node.router.directory.members),
@@ -112,8 +113,8 @@ class NodesApi:
             kinds=list(runnable_kinds(context.config, context.sandbox)),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=context.config.accepts_remote_jobs,
-            running=runs.count(RunState.RUNNING),
-            queued=runs.count(RunState.QUEUED) + runs.count(RunState.FETCHING),
+            running=self._count_runs(RunState.RUNNING),
+            queued=self._count_runs(RunState.QUEUED, RunState.FETCHING),
             jobs=self._job_counts(),
             held_packets=len(node.forwarder.view()),
             blob_bytes=context.blobs.bytes_used,
@@ -134,6 +135,9 @@ class NodesApi:
             node_problems=problem_groups(context),
             restored=self._restored,
         )
+
+    def _count_runs(self, *states: RunState) -> int:
+        return sum(run.state in states for _, run in self._node.scheduler.runner.view())
 
     def _unencrypted_nodes(self) -> list[str]:
         """Return the names of the nodes that cannot encrypt, unless they have left or died."""
@@ -232,6 +236,30 @@ class NodesApi:
             for info in self._links.peers()
         ]
         return sorted(links, key=lambda link: (link.name, link.node, link.since))
+
+    def _links_down(self, now: Instant) -> list[DownLink]:
+        """List the standing links that have failed, unless a planned outage explains that."""
+        neighbours = self._node.neighbours
+        links = []
+        for node, (since, code, message) in neighbours.failed.items():
+            is_wanted = neighbours.keeps_standing_link(node) or self._awaits_call(node)
+            if is_wanted and not self._node.router.outages.forbids_link(node, now):
+                closure = "the peer stopped answering" if code == "silent" else "it was closed"
+                name = self._names.name_of(node)
+                links.append(DownLink(node, name, format_time(since), code, message or closure))
+        return sorted(links, key=lambda link: (link.name, link.node))
+
+    def _awaits_call(self, node: NodeId) -> bool:
+        """Return whether a member that has not left has requested a standing link to this node.
+
+        A node with a site does not count, because it gives up its bootstrap links without notice.
+        """
+        return (
+            node in self._node.neighbours.callers
+            and node in self._node.router.directory.members
+            and self._node.membership.verdict(node) != "left"
+            and not self._names.site_of(node)
+        )
 
     def _link(
         self, info: LinkInfo, neighbour: Neighbour | None, wait_ns: Duration | None

@@ -267,7 +267,9 @@ class Bootstrap:
         addresses = dict(seeds)
         if searching_ns >= FORMER_AFTER_NS:
             for node, former in self._former.items():
-                addresses[node] = tuple(dict.fromkeys((*seeds.get(node, ()), *former)))
+                # A node with a site needs its former neighbours to find its planned links.
+                if self._gaps.site or node not in self._neighbours.removed:
+                    addresses[node] = tuple(dict.fromkeys((*seeds.get(node, ()), *former)))
         nodes = sorted(addresses, key=lambda node: (node not in seeds, node))
         first = self._next_index % max(1, len(nodes))
         chosen = (nodes[first:] + nodes[:first])[:DIALLED_AT_ONCE]

@@ -50,6 +50,7 @@ from meshd.network.forwarding.dialing import (
     Purpose,
     dial_timeout_ns,
 )
+from meshd.network.forwarding.ended_links import DISCONNECTED, FailedLinks, RemovedLinks
 from meshd.network.forwarding.failure_detector import FailureDetector, HandshakeResult
 from meshd.network.forwarding.handshake import (
     DUPLICATE,
@@ -72,6 +73,7 @@ from meshd.network.forwarding.standing_links import StandingLinks
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols import LinkMessage
+from protocols.abilities import LINK_REMOVAL
 from protocols.errors import BrokenProtocol, ProtocolError
 from protocols.forward import Packet
 from protocols.link import FEATURES, INSTANCE_FEATURE, VERSION, Bye, Heartbeat, Hello, Instance
@@ -133,7 +135,9 @@ class Neighbours(DeadlineReporter):
         self.refusals = LinkRefusals()
         self._roles = DialRoles(me)
         self._wanted = StandingLinks()
-        self._callers = Callers(router.pace)
+        self.callers = Callers(router.pace)
+        self.removed = RemovedLinks()
+        self.failed = FailedLinks()
         self._required: dict[NodeId, tuple[str, ...]] = {}
         """The nodes to which a link is currently needed, with the addresses to dial."""
         self._open_sites: frozenset[int] = frozenset()
@@ -216,7 +220,8 @@ class Neighbours(DeadlineReporter):
                 return self._on_link_up(event, now)
             case LinkDown(link=link, code=code):
                 return self._on_link_down(link, code, now) + self._review(now)
-            case LinkFailed(node=node) if node in self._callers and node not in self._required:
+            case LinkFailed(node=node) if node in self.callers and node not in self._required:
+                self._record_failure(node, event.code, event.message, now)
                 return []  # the caller may be behind a firewall, so this is no sign of failure
             case LinkFailed(node=node, code=code):
                 return self._on_dial_failed(node, code, event.message, now) + self._review(now)
@@ -228,12 +233,13 @@ class Neighbours(DeadlineReporter):
                 return self._on_new_sky(now)
             case Started(rows=rows):
                 self._wanted.restore(rows)
-                self._callers.restore(rows)
+                self.callers.restore(rows)
+                self.removed.restore(rows)
             case AddressesChanged():
                 self._backoff.retain(())
-                self._callers.hurry()
+                self.callers.hurry()
             case StatementAccepted(author=node, body=Presence(addresses=addresses)):
-                rows_changed = self._callers.locate(node, addresses)
+                rows_changed = self.callers.locate(node, addresses)
                 return self._review(now) + rows_changed
             case OutagesChanged():
                 self._admitted.clear()
@@ -249,7 +255,7 @@ class Neighbours(DeadlineReporter):
             self._contacts.on_new_sky(link, now)
             judged, theirs = self.skies.on_new_sky(link, now)
             if theirs is not None:
-                effects.append(SendFrame(link.link, self._hello(link.standing, now, theirs)))
+                effects.append(SendFrame(link.link, self._hello(link, now, theirs)))
             effects += self._update(judged)
         return effects + self._review(now)
 
@@ -271,7 +277,7 @@ class Neighbours(DeadlineReporter):
             return False
         linked = node in self._ready or node in self._required or node == self._me
         site_of = self._router.directory.site
-        if linked or node in self._callers or site_of(node) in self._open_sites:
+        if linked or node in self.callers or site_of(node) in self._open_sites:
             return True
         return self._passes.has_margin(node, now, self._next_change or now)
 
@@ -301,7 +307,7 @@ class Neighbours(DeadlineReporter):
             busy = {neighbour.node for neighbour in links} | self._opening.keys()
             times += [at for node, at in retries if node not in busy and self._we_dial(node)]
         times += self._contacts.deadlines(self._links)
-        others = [self._roles.next_deadline(), self._callers.next_deadline(), self._next_change]
+        others = [self._roles.next_deadline(), self.callers.next_deadline(), self._next_change]
         others += [self._passes.next_deadline(), self.skies.next_deadline()]
         for probe in self._rates.by_link.values():
             others.append(probe.due_at)
@@ -322,19 +328,19 @@ class Neighbours(DeadlineReporter):
         link = event.link
         self._opening.pop(node, None)
         standing = node in self._wanted
-        back = event.dialled and node in self._callers and node not in self._required
+        back = event.dialled and node in self.callers and node not in self._required
         self._links[link] = Neighbour(link, node, event.dialled, now, standing, dialled_back=back)
         if self._router.outages.forbids_link(node, now):
             if node in self._admitted:  # an earlier release, which should see a plain failure
                 return self._close(link, "contact-ended", now) + self._review(now)
             self._admitted.add(node)
         reached = self._wanted.reached(node, event.address) if event.dialled else []
-        hello = self._hello(standing, now)
+        hello = self._hello(self._links[link], now)
         if self._router.pace == REAL_TIME:  # On a fast clock, every link would seem thin.
             self._rates.by_link[link] = RateProbe(link, len(hello), now)
         return [SendFrame(link, hello), *reached]
 
-    def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
+    def _hello(self, link: Neighbour, now: Instant, theirs: Hello | None = None) -> bytes:
         sky, policy = self.skies.plan_ids
         hello = Hello(
             version=VERSION,
@@ -342,10 +348,10 @@ class Neighbours(DeadlineReporter):
             name=self._name,
             sky=sky,
             policy=policy,
-            standing=standing,
+            standing=link.standing,
             sent_at=now,
             certificate=self._trust.policy.certificate,
-            features=(*FEATURES, INSTANCE_FEATURE) if self._instance else FEATURES,
+            features=self._wanted.features(link.node) if self._instance else FEATURES,
         )
         return protocols.LINK.encode(self.skies.answer(hello, theirs, now) if theirs else hello)
 
@@ -371,9 +377,7 @@ class Neighbours(DeadlineReporter):
                     probe.on_hello(message, len(frame), neighbour.dialled, now)
                 return notes + self._on_hello(neighbour, message, now)
             if isinstance(message, Bye):
-                self.refusals.record(neighbour.node, message, now)
-                why = ProtocolError(REFUSED, f"{message.code}: {message.message}")
-                return self._refuse_link(neighbour, why, now) + offered_renewal(message)
+                return self._on_bye(neighbour, message, now)
             if isinstance(message, Instance):
                 return self._on_instance(neighbour, message)
             if not neighbour.ready:
@@ -495,6 +499,8 @@ class Neighbours(DeadlineReporter):
         ready = self._links[ready.link]
         self._backoff.forget(ready.node)
         self.refusals.forget(ready.node)
+        self.failed.pop(ready.node, None)
+        self._wanted.new.discard(ready.node)
         self._roles.forget(ready.node)
         if ready.node in self._ready:
             return notes + self._on_second_link(ready, now) + measured
@@ -508,13 +514,16 @@ class Neighbours(DeadlineReporter):
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         link = neighbour.link
         node = neighbour.node
+        if self._instance and self.removed.refuses(hello):
+            bye = bye_effects(link, hello.features, DISCONNECTED)
+            return bye + self._close(link, "disconnected", now)
         standing = neighbour.standing or hello.standing
         if not standing and self.skies.is_unbooked(hello, now):
             notes = self.skies.report(neighbour, hello, now)
             return notes + self._close(link, "contact-ended", now)
         if standing != neighbour.standing:
             self._links[link] = replace(neighbour, standing=standing)
-        effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello))]
+        effects: list[Effect] = [SendFrame(link, self._hello(self._links[link], now, hello))]
         if self._instance is None:
             return effects
         self._moved = True
@@ -522,10 +531,10 @@ class Neighbours(DeadlineReporter):
             effects.insert(0, SendFrame(link, protocols.LINK.encode(self._instance)))
         if not hello.standing:
             effects = self._close(link, "disconnected", now) if neighbour.dialled_back else effects
-            return effects + self._callers.forget(node)
-        effects += self._callers.add(node)
+            return effects + self.callers.forget(node)
+        effects += self.callers.add(node) + self.removed.forget(node)
         member = self._router.directory.members.get(node)
-        return effects + (self._callers.locate(node, member.presence.addresses) if member else [])
+        return effects + (self.callers.locate(node, member.presence.addresses) if member else [])
 
     def _on_instance(self, neighbour: Neighbour, instance: Instance) -> list[Effect]:
         self._links[neighbour.link] = replace(neighbour, instance=instance)
@@ -577,6 +586,8 @@ class Neighbours(DeadlineReporter):
             copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
             excluded = copied or bool(self._trust.distrust_reason(gone.node))
             self._backoff.failed(gone.node, now, excluded=excluded)
+        if gone.standing:
+            self._record_failure(gone.node, code, "", now)
         if self._ready.get(gone.node) != link:
             return []
         del self._ready[gone.node]
@@ -587,6 +598,11 @@ class Neighbours(DeadlineReporter):
         self._passes.on_link_lost(gone.node, now, was_unforeseen=gone.is_unforeseen)
         expected = not gone.standing and not self._is_due(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
+
+    def _record_failure(self, node: NodeId, code: str, message: str, now: Instant) -> None:
+        is_wanted = node in self._wanted or node in self.callers
+        if is_wanted and not any(link.node == node and link.ready for link in self._links.values()):
+            self.failed.record(node, code, message, now)
 
     def _is_due(self, node: NodeId, since: Instant, now: Instant) -> bool:
         """Return whether the lack of a planned link to a node is a failure.
@@ -612,6 +628,7 @@ class Neighbours(DeadlineReporter):
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
             return [note]  # the peer's own dial has succeeded in the meantime
+        self._record_failure(node, code, message, now)
         # A dial that outlasts a short pass says nothing about the peer.
         is_due = node in self._wanted or self._is_due(node, until - timeout_ns, now)
         return [note, LinkLost(None, node, purpose == "seed" or not is_due, code)]
@@ -627,12 +644,38 @@ class Neighbours(DeadlineReporter):
                 self._opening.pop(node, None)  # try a new address without awaiting a pending dial
             addresses = (event.address, *(event.fallbacks or ()))
             kept = wanted.want(node, *addresses, keep=event.keep, linked=node in self._ready)
+            if event.keep and not any(
+                n.node == node and n.standing for n in self.view() if n.ready
+            ):
+                wanted.new.add(node)
+            kept += self.removed.forget(node) if event.keep else []
             return [*kept, *self._review(now)]
+        effects: list[Effect] = []
+        if event.keep and not event.address and self._router.directory.supports(node, LINK_REMOVAL):
+            for link in (each for each in self.view() if each.node == node and each.standing):
+                effects += bye_effects(link.link, link.features, DISCONNECTED)
+        return effects + self._remove(event, now)
+
+    def _on_bye(self, link: Neighbour, bye: Bye, now: Instant) -> list[Effect]:
+        """Close a link that the peer refuses, and give it up if a user has removed it there."""
+        if bye.code == DISCONNECTED.code:
+            request = StandingLinkRequested(link.node, "", wanted=False)
+            return self._close(link.link, bye.code, now) + self._remove(request, now)
+        self.refusals.record(link.node, bye, now)
+        why = ProtocolError(REFUSED, f"{bye.code}: {bye.message}")
+        return self._refuse_link(link, why, now) + offered_renewal(bye)
+
+    def _remove(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
+        node = event.node
+        wanted = self._wanted
+        is_final = event.keep and not event.address and (node in wanted or node in self.callers)
         effects = wanted.forget(node, event.address)
         if node in wanted:
             return effects
         effects += self._close_links(node, "disconnected", now, planned=False)
-        effects += [] if event.address else self._callers.forget(node)
+        effects += [] if event.address else self.callers.forget(node)
+        effects += self.removed.add(node, now) if is_final else []
+        self.failed.pop(node, None)
         self._backoff.forget(node)
         return [*effects, *self._review(now)]  # redials the node if a contact is in progress
 
@@ -689,8 +732,8 @@ class Neighbours(DeadlineReporter):
                 self._note_purpose(node, now)
                 effects.append(OpenLink(node, addresses))
         self._roles.drop_ended_waits(now)
-        out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
-        effects += self._callers.dial(linked | required.keys() | out, now)
+        out = {node for node in self.callers if self._router.outages.forbids_link(node, now)}
+        effects += self.callers.dial(linked | required.keys() | out, now)
         return effects + self._review_passes(now)
 
     def _review_passes(self, now: Instant) -> list[Effect]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from meshd.core import Effect, Persist
 from meshd.core.rows import RowKind, RowPolicy
+from protocols.link import FEATURES, INSTANCE_FEATURE, REDIAL_FEATURE
 from protocols.types import NodeId
 
 STANDING_ROW = RowKind("standing/", bytes.decode, RowPolicy.DATA)
@@ -25,6 +26,8 @@ class StandingLinks:
         self._addresses: dict[NodeId, tuple[str, ...]] = {}
         self._persistent: dict[NodeId, None] = {}
         """Nodes whose standing link is stored on disk and reopened after a restart."""
+        self.new: set[NodeId] = set()
+        """Nodes whose standing link has not been up since a user requested it."""
 
     def __contains__(self, node: object) -> bool:
         return node in self._addresses
@@ -41,6 +44,12 @@ class StandingLinks:
 
     def is_persistent(self, node: NodeId) -> bool:
         return node in self._persistent
+
+    def features(self, node: NodeId) -> tuple[str, ...]:
+        """Return the features in a daemon's hello to `node`, which say whether it is a redial."""
+        if node in self._persistent and node not in self.new:
+            return (*FEATURES, INSTANCE_FEATURE, REDIAL_FEATURE)
+        return (*FEATURES, INSTANCE_FEATURE)
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Load the persistent standing links from the rows stored before a restart."""
@@ -79,6 +88,7 @@ class StandingLinks:
         if left:
             return self._put(node, left)
         self._addresses.pop(node, None)
+        self.new.discard(node)
         persistent = self._persistent.pop(node, False) is None
         return [Persist(STANDING_ROW.prefix + node, None)] if persistent else []
 

@@ -315,6 +315,7 @@ def test_unwanted_standing_link_is_closed_and_not_dialled_again() -> None:
         Persist("standing/A", None),
         CloseLink(L1, "disconnected"),
         LinkLost(L1, A, False, "disconnected"),
+        Persist("disconnected/A", b"%d" % T0),
     ]
     assert harness.wake() == (BEGIN, [])
 
@@ -329,6 +330,7 @@ def test_standing_link_that_is_unwanted_inside_a_contact_gives_way_to_the_planne
         Persist("standing/B", None),
         CloseLink(L1, "disconnected"),
         LinkLost(L1, B, False, "disconnected"),
+        Persist("disconnected/B", b"%d" % T0),
         OpenLink(B, ("/at/B",)),
     ]
 

@@ -80,6 +80,7 @@ from meshd.daemon.api.schema.links import (
     ConnectAnswer,
     ConnectRequest,
     DisconnectAnswer,
+    DownLink,
     KnownNode,
     LinkStatus,
     PingAnswer,

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from meshd.daemon.api.schema.base import Request
 from meshd.daemon.api.schema.health import ProblemGroup
+from meshd.daemon.api.schema.links import DownLink
 
 
 class DaemonIdentity(msgspec.Struct):
@@ -246,6 +247,8 @@ class DaemonStatus(DaemonIdentity):
     """Real time since the daemon started."""
     peers: int
     """Number of links that are up and have completed their handshake."""
+    links_down: list[DownLink]
+    """The standing links that are down, sorted by the name of the other end."""
     links_missing: list[str]
     """Names of the nodes that should be linked to this one according to the contact plan, but are
     not.

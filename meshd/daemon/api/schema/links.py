@@ -53,6 +53,21 @@ class LinkStatus(msgspec.Struct):
     """
 
 
+class DownLink(msgspec.Struct):
+    """A standing link that either end has requested, but that is down."""
+
+    node: str
+    """Id of the node at the other end."""
+    name: str
+    """Name of that node, or its id if the name is not known."""
+    since: str
+    """Time at which the link was lost, or first failed to open after this daemon started."""
+    code: str
+    """Code of the latest failure, such as `silent` or `dial-refused`."""
+    message: str
+    """Human-readable description of that failure."""
+
+
 class PowerReserve(msgspec.Struct):
     """The power and thermal headroom that a solar-powered node advertises through gossip. The
     values are forecasts, so they stay constant until the node takes on more work.
@@ -176,6 +191,10 @@ class DisconnectAnswer(msgspec.Struct):
     """Whether a link is still up, as it is while the two nodes have a planned contact."""
     planned_until: str | None
     """End of the current planned contact with the node; null if there is none."""
+    was_wanted: bool = False
+    """Whether either end had requested a standing link, even if that was down."""
+    warning: str | None = None
+    """The reason why the link may be dialled again; null if none is known."""
 
 
 class PingRequest(Request, frozen=True):
