@@ -61,11 +61,13 @@ from sim.scenario.script_source import script_use, script_use_of
 from sim.scenario.topology import Topology, build_topology, with_truth
 
 _OPENING = re.compile(
-    r"Question:\s*(?P<question>.+?)\s*Method:\s*(?P<method>.+?)\s*"
-    r"Expectation:\s*(?P<expectation>.+?)\s*\Z",
+    r"(?=Question:|Method:|Expectation:)"
+    r"(?:Question:\s*(?P<question>.+?)\s*)?"
+    r"(?:Method:\s*(?P<method>.+?)\s*)?"
+    r"(?:Expectation:\s*(?P<expectation>.+?)\s*)?\Z",
     re.DOTALL,
 )
-"""A pattern that extracts the question, method and expectation from a script's docstring."""
+"""A pattern that extracts any question, method and expectation from a script's docstring."""
 
 _ANSWERS = (
     ("packet", "a packet", PacketOutcome),
@@ -364,18 +366,16 @@ def read_script(path: Path) -> ScenarioFile:
     """Load a Python experiment as a scenario, from its `SCENARIO` mapping and its docstring.
 
     Raises:
-        ScenarioError: If the docstring lacks `Question:`, `Method:` and `Expectation:`, in that
-            order, or `SCENARIO` is invalid.
+        ScenarioError: If the file cannot be loaded, or `SCENARIO` is invalid.
     """
     with _loaded(path) as script:
         module = script.module
     opening = _OPENING.search(inspect.cleandoc(module.__doc__ or ""))
-    if opening is None:
-        raise ScenarioError(f"{path} must open with Question:, Method: and Expectation:")
+    texts = opening.groupdict("") if opening else {}
     mapping: dict[str, Any] = getattr(module, "SCENARIO", {})
     if not isinstance(mapping, Mapping):
         raise ScenarioError(f"{path}: SCENARIO must be a dictionary, not {reprlib.repr(mapping)}")
-    fields = {"name": path.stem, **opening.groupdict(), **mapping, "script": path.name}
+    fields = {"name": path.stem, **texts, **mapping, "script": path.name}
     try:
         scenario = scenario_from_mapping(fields)
     except ScenarioError as error:

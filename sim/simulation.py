@@ -54,14 +54,6 @@ TOPOLOGIES_MAX = 4
 _TOPOLOGIES: deque[tuple[str, Topology]] = deque(maxlen=TOPOLOGIES_MAX)
 """The kept topologies, each with the digest of its scenario and that scenario's files."""
 
-_TEXTS = {
-    "name": "simulation",
-    "question": "What happened in this simulation?",
-    "method": "Python code stepped the mesh.",
-    "expectation": "None was stated.",
-}
-"""The texts of a scenario that a dictionary may leave out."""
-
 
 class Simulation(BlockingMesh):
     """Simulated nodes or real daemons, with all calls of an experiment and no `await`.
@@ -302,7 +294,7 @@ def _document_of(scenario: object) -> ScenarioFile:
     if not isinstance(scenario, Mapping):
         advice = "give a dictionary, a path or the name of a bundled scenario"
         raise ScenarioError(f"{reprlib.repr(scenario)} is not a scenario: {advice}")
-    checked = scenario_from_mapping({**_TEXTS, "script": CALLER, **_plain(scenario)})
+    checked = scenario_from_mapping({"name": "simulation", "script": CALLER, **_plain(scenario)})
     return ScenarioFile(Path.cwd() / CALLER, "", checked).with_scenario(checked)
 
 

@@ -34,7 +34,7 @@ from sim.cli import (
     validate,
     view,
 )
-from sim.cli.output import EXIT_INTERRUPTED, EXIT_USAGE, fail
+from sim.cli.output import EXIT_INTERRUPTED, refuse
 
 app = typer.Typer(
     name="meshsim",
@@ -66,7 +66,7 @@ class _Sections(SectionedGroup):
         try:
             return super().invoke(ctx)
         except MeshError as error:
-            fail(f"{error.message} [{error.code}]", EXIT_USAGE)
+            refuse(error)
 
 
 for section, kind, commands in (

@@ -9,6 +9,7 @@ import typer
 
 from meshd.host.adapters.console import TextConsole, styled
 from meshd.host.adapters.terminal import print_status
+from protocols.errors import MeshError
 from sim.sweep.signals import Terminated
 
 EXIT_UNMET = 1
@@ -25,6 +26,13 @@ def fail(message: str, code: int) -> NoReturn:
     """Print an error message on stderr and exit with the status `code`."""
     print_status(f"meshsim: {message}")
     raise typer.Exit(code)
+
+
+def refuse(error: MeshError) -> NoReturn:
+    """Print an error and exit with `EXIT_USAGE`. Each mistake of a scenario gets its own line."""
+    text = f"meshsim: {error.message} [{error.code}]"
+    print_status(*(text.split("\n") if error.code == "bad-scenario" else [text]))
+    raise typer.Exit(EXIT_USAGE)
 
 
 def interrupted(error: KeyboardInterrupt, hint: str = "") -> NoReturn:

@@ -47,6 +47,7 @@ from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (
     RunResult,
+    claim_rows,
     expectation_text,
     lateness_warning,
     measurement_rows,
@@ -500,18 +501,22 @@ def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: boo
     if json:
         print_json(result)
         return
-    print_line(
-        f"{scenario.name}: {' '.join(scenario.question.split())}",
-        f"Expected: {' '.join(scenario.expectation.split())}",
-    )
+    question = " ".join(scenario.question.split())
+    print_line(f"{scenario.name}: {question}" if question else scenario.name)
+    if scenario.expectation:
+        print_line(f"Expected: {' '.join(scenario.expectation.split())}")
     print_fields([*result_rows(result, outcome), *measurement_rows(outcome.measured)])
     header, rows = measurement_table(outcome.measured)
     if rows:
         print_table(header, rows, "")
     for item in result.expectations:
         print_verdict("met" if item.met else "not met", expectation_text(item), good=item.met)
-    for claim in result.broken:
-        print_verdict("broken", claim, good=False)
+    _show_claims(result)
+
+
+def _show_claims(result: RunResult, prefix: str = "") -> None:
+    for holds, text in claim_rows(result):
+        print_verdict("held" if holds else "broken", prefix + text, good=holds)
 
 
 # --- all drivers --------------------------------------------------------------------------------
@@ -527,6 +532,8 @@ def _show_drivers(
     print_line(f"{results[0].scenario}, seed {results[0].seed}, three drivers")
     head = ("", *(result.driver for result in results))
     print_table(head, [*driver_rows(results), *parity_rows(parities)], "")
+    for result in results:
+        _show_claims(result, f"{result.driver}: ")
     for parity in parities:
         for difference in parity.differences:
             print_verdict("different", difference, good=False)

@@ -14,7 +14,7 @@ from protocols.record import Record
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.requests import Answer, ClientRequest
 from sim.outcomes.samples import NodeSnapshot
-from sim.scenario.actions import Disturb, Publish, Submit
+from sim.scenario.actions import Calm, Disturb, Publish, Submit
 
 A = TypeVar("A")
 
@@ -168,10 +168,9 @@ class SetClockSkew(Command[None], frozen=True):
 
 
 class SetImpairment(Command[None], frozen=True):
-    """Impairs the links of a daemon, or removes the impairment if `disturb` is None."""
+    """Impairs links or ends their impairment. An `action` of None ends all impairments."""
 
-    name: str
-    disturb: Disturb | None
+    action: Disturb | Calm | None
 
 
 class StartClock(Command[None], frozen=True):

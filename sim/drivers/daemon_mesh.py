@@ -131,8 +131,8 @@ class DaemonMesh(ABC):
             Pause: lambda action: self._each(action, lambda name: SetPaused(name, True)),
             Resume: lambda action: self._each(action, lambda name: SetPaused(name, False)),
             Skew: lambda action: self._each(action, lambda name: _skewed(name, action)),
-            Disturb: lambda action: self._each(action, lambda name: SetImpairment(name, action)),
-            Calm: lambda action: self._each(action, lambda name: SetImpairment(name, None)),
+            Disturb: self._set_impairment,
+            Calm: self._set_impairment,
             Recover: lambda action: self._recover(),
         }
 
@@ -358,6 +358,9 @@ class DaemonMesh(ABC):
             replace(self._partitions, cuts=(*others, between) if cut else others)
         )
 
+    async def _set_impairment(self, action: Disturb | Calm | None) -> None:
+        await self._execute_all([(host, SetImpairment(action)) for host in self.groups])
+
     async def _each(self, action: Any, command: Callable[[str], Command[None]]) -> None:
         for name in as_names(action.nodes):
             await self._group_of(name).execute(command(name))
@@ -365,12 +368,9 @@ class DaemonMesh(ABC):
     async def _recover(self) -> None:
         """End all faults, and restart every daemon that was started before and is now down."""
         await self._set_partitions(SetPartitions())
+        await self._set_impairment(None)
         for name in self._ever_started:
-            for command in (
-                SetPaused(name, False),
-                SetClockSkew(name, 0, 0),
-                SetImpairment(name, None),
-            ):
+            for command in (SetPaused(name, False), SetClockSkew(name, 0, 0)):
                 await self._group_of(name).execute(command)
         await self._restart(Restart(nodes=tuple(self._ever_started)))
         await self._operator.recover()

@@ -38,9 +38,10 @@ from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
 from sim.engine.identity import key_seed, node_id
 from sim.engine.links import SILENCE_NS
-from sim.engine.medium import CABLE_RATES_BPS, Impairment, Medium
+from sim.engine.medium import CABLE_RATE_BPS, CABLE_RATES_BPS, Medium, impairment_between
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.random_streams import random_bits, random_stream
+from sim.faults.impairments import change_impairments
 from sim.scenario.dishes import dishes_of
 from sim.scenario.hardware import computers_of
 from sim.scenario.schema import Scenario
@@ -122,16 +123,11 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
             partitions.cut(self.endpoint_of(a), self.endpoint_of(b))
 
     def set_impairment(self, command: SetImpairment) -> None:
-        """Set or clear the impairment of a daemon's links.
-
-        Only loss, burst loss and a reduced rate apply. On a reliable stream they all appear as
-        delay.
-        """
-        end = self.endpoint_of(command.name)
-        bad = command.disturb
-        self.medium.impairments.pop(end, None)
-        if bad is not None:
-            self.medium.impairments[end] = Impairment(loss=bad.loss, burst=bad.burst, rate=bad.rate)
+        """Set or clear impairments of links. On a reliable stream they all appear as delay."""
+        if command.action is None:
+            self.medium.impairments.clear()
+        else:
+            change_impairments(self.medium, command.action, self.endpoint_of)
 
     def set_clock_skew(self, command: SetClockSkew) -> None:
         """Set the offset and drift of a daemon's clock, without letting its readings go
@@ -255,7 +251,8 @@ class RealEnvironment(ExperimentEnvironment):
         pool: WorkerPool,
     ) -> None:
         super().__init__(seed, clock, pool, setting.plan, options)
-        self.add_hosts(setting.names, setting.cables)
+        self.add_hosts(setting.names, setting.cables, setting.cable_rates_bps)
+        self._has_orbits = setting.sky is not None
         self._held_clock = clock
         self._nursery = nursery
         self._names = {self.node_id_of(name): name for name in setting.names}
@@ -287,6 +284,10 @@ class RealEnvironment(ExperimentEnvironment):
                         self.now() + SILENCE_NS, self._end_silent_link, daemon, info.link, info.node
                     )
 
+    def set_impairment(self, command: SetImpairment) -> None:
+        super().set_impairment(command)
+        self.laboratory.notify()
+
     def _end_silent_link(self, daemon: Daemon, link: LinkId, peer: NodeId) -> None:
         if not self._is_connected(daemon.name, peer):
             daemon.links.drop_silently(link, "silent")
@@ -310,7 +311,24 @@ class RealEnvironment(ExperimentEnvironment):
         light_ns = path.light_time(now)
         states = self.medium.access_states(ends, now)
         access_ns = sum(state.stream_delay_ns(light_ns, 0.5) for state in states)
-        return (light_ns + access_ns) / SECOND / self.clock.speed
+        fault = impairment_between(self.medium.impairments, sender=ends[1], receiver=ends[0])
+        added_ns = fault.delay_ns if fault else 0
+        return (light_ns + access_ns + added_ns) / SECOND / self.clock.speed
+
+    def link_rate_bps(self, daemon: Daemon, peer: NodeId) -> float | None:
+        """Return the bits per real second that a fault, a cable or a given contact allows."""
+        there = self._names.get(peer)
+        if there is None or (self._has_orbits and not self.medium.impairments):
+            return None
+        ends = (self.endpoint_of(daemon.name), self.endpoint_of(there))
+        channel = self.medium.channel_between(*ends, self.now())
+        if channel is None:
+            return None
+        fault = impairment_between(self.medium.impairments, *ends)
+        share = fault.share_of(channel.rate_bps) if fault else 1.0
+        if share == 1 and (self._has_orbits or channel.rate_bps >= CABLE_RATE_BPS):
+            return None
+        return share * channel.rate_bps * self.clock.speed
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         speed = self.options.speed_of(daemon)

@@ -656,10 +656,11 @@ class ExperimentMesh(MeshObserver):
 
         Args:
             holds: The condition.
-            what: A description of the condition, which is reported if it is false.
+            what: A description of the condition, for the terminal and the report.
         """
-        self._runner.claims += 1
-        if not holds:
+        if holds:
+            self._runner.held_claims[str(what)] += 1
+        else:
             self._runner.failed_claims.append(str(what))
 
 

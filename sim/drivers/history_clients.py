@@ -67,7 +67,7 @@ from sim.invariants.invariant import Violation
 from sim.invariants.stuck_jobs import jobs_awaiting_room
 from sim.invariants.waivers import Waiver, waive
 from sim.scenario.actions import Action, FaultAction, Heal, Recover
-from sim.scenario.node_selection import as_names
+from sim.scenario.node_selection import affected_nodes
 from sim.world import World
 
 CONFIRMATION_NS = SECOND
@@ -118,7 +118,7 @@ class HistoryClients:
         kind = str(action.__struct_config__.tag)
         if kind in DISK_LOSSES:
             self._jobs.read_guardians()
-        for name in as_names(getattr(action, "nodes", getattr(action, "between", ("",)))):
+        for name in affected_nodes(action) or ("",):
             self._log.instant(name, InjectFault(kind))
 
     def check_promises(self) -> None:

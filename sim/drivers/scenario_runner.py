@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from bisect import insort
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -36,7 +36,7 @@ from sim.scenario.actions import (
 )
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import obstacle_to_flows
-from sim.scenario.node_selection import as_names
+from sim.scenario.node_selection import affected_nodes, as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import place_of_metric
@@ -89,7 +89,7 @@ class ScenarioRunner:
         self.curves: list[Curve] = []
         self.marks: list[Mark] = []
         self._workflows: dict[str, WorkflowOutcome] = {}
-        self.claims = 0
+        self.held_claims: Counter[str] = Counter()
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
@@ -182,7 +182,8 @@ class ScenarioRunner:
             origin = self.mesh.recorder.standing.setdefault(action.name, action.source)
             if origin != action.source:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
-        name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
+        nodes: NodeSelector = affected_nodes(action)
+        name = await self.mesh.act(action) if nodes or not hasattr(action, "nodes") else ""
         if isinstance(action, PublishSky):
             self._follow_sky()
         if isinstance(action, Submit) and action.workflow:
@@ -191,7 +192,6 @@ class ScenarioRunner:
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
         if not isinstance(action, UNLOGGED_ACTIONS):
-            nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
             nodes = action.on if isinstance(action, Standing) else nodes
             nodes = action.source if isinstance(action, PublishSky) else nodes
             what = str(type(action).__struct_config__.tag)
@@ -311,7 +311,8 @@ class ScenarioRunner:
             marks=tuple(self.marks),
             results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
-            claims=self.claims,
+            claims=self.held_claims.total() + len(self.failed_claims),
+            claims_held=dict(self.held_claims),
             workflows=tuple(self._workflows.values()),
             contacts=contacts_until(self.setting, outcome.finish),
             warnings=(*outcome.warnings, *self.warnings, *self._job_warnings(outcome)),

@@ -22,7 +22,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.transport.exceptions import OpenConnectionError
 from multiaddr import Multiaddr
 
-from protocols.types import MILLISECOND, Duration, LinkId
+from protocols.types import MILLISECOND, Duration, Instant, LinkId
 from sim.drivers.clocks import SimMissionClock
 from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Link, Medium, Transmission
@@ -282,6 +282,7 @@ class SimulatedSocket(ReadWriteCloser):
         """Whether the peer's end-of-stream marker has arrived, after all of its data."""
         self._broken = False
         self._closed = False
+        self._last_arrival: Instant = 0
         self._in_flight = 0
         """The number of bytes written to this socket that the peer has not yet acknowledged as
         read.
@@ -349,7 +350,7 @@ class SimulatedSocket(ReadWriteCloser):
         if self._read and not self._unread:
             connection = self.connection
             connection.mission.call_at(
-                connection.mission.now() + connection.light_ns,
+                connection.mission.now() + connection.light_ns + self._added_delay_ns,
                 self.peer.on_acknowledged,
                 self._read,
             )
@@ -410,17 +411,25 @@ class SimulatedSocket(ReadWriteCloser):
         """Try to transmit a segment. Return False if it was refused or lost and must be retried."""
         connection = self.connection
         now = connection.mission.now()
-        transmitter = connection.link.transmitters[self.side]
         if not data:
             if connection.passes:
-                heard = max(now + connection.light_ns, transmitter.last_arrival)
-                connection.mission.call_at(heard, self.peer.on_data, data)
+                self._deliver(data, now + connection.light_ns)
             return connection.passes
         transmission = connection.medium.transmit(connection.link, self.side, len(data), now)
         if isinstance(transmission, Transmission):
-            connection.mission.call_at(transmission.arrive, self.peer.on_data, data)
+            self._deliver(data, transmission.arrive)
             return True
         return False
+
+    def _deliver(self, data: bytes, arrive: Instant) -> None:
+        """Schedule a segment's arrival, which stays in order even if an added delay has ended."""
+        self._last_arrival = max(self._last_arrival, arrive + self._added_delay_ns)
+        self.connection.mission.call_at(self._last_arrival, self.peer.on_data, data)
+
+    @property
+    def _added_delay_ns(self) -> Duration:
+        impairment = self.connection.medium.impairment_on(self.connection.link, self.side)
+        return impairment.delay_ns if impairment else 0
 
     def _stall(self, data: bytes) -> None:
         self._stalled.append(data)

@@ -47,6 +47,7 @@ from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
+from sim.scenario.node_selection import affected_nodes
 from sim.scenario.schedule import ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
@@ -226,8 +227,7 @@ def _counters(totals: LoopTotals) -> dict[str, float]:
 def _timeline(steps: Sequence[ScheduledAction]) -> Iterator[TimelineEvent]:
     for step in steps:
         action = step.action
-        nodes = getattr(action, "between", None) or getattr(action, "nodes", None) or ()
-        yield TimelineEvent(step.at, str(action.__struct_config__.tag), tuple(nodes))
+        yield TimelineEvent(step.at, str(action.__struct_config__.tag), affected_nodes(action))
 
 
 def _program_outcomes(

@@ -30,9 +30,10 @@ from meshd.orbits.sky import Sky, parse_duration
 from meshd.queries.timeline import Path, PathInterval, Span
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.emulator.measured import read_link_trace
-from sim.emulator.routes_faults import CALM, LinkFaults, faults_over_time
+from sim.emulator.routes_faults import CALM, Disturbance, LinkFaults, faults_over_time
 from sim.emulator.routes_search import Histories, Pair, PathSearch, search_of
 from sim.emulator.schedule import ANY_SITE, NO_TRACE, FollowedPaths, Hop, LinkId, LinkTrace, Route
+from sim.engine.medium import ImpairmentTarget
 from sim.research.network import rain_shares_under
 from sim.research.path_trace import PathModel, switch_outages
 from sim.research.rain import parse_rain
@@ -81,8 +82,8 @@ class _LinkSettings:
     dishes: Mapping[int, AccessLink]
     replays: Mapping[LinkId, int]
     """The index of the measured trace of each endpoint's link that replays one."""
-    least_shares: Mapping[int, float]
-    """The smallest fraction of their rate that `disturb` ever leaves to the links of a site."""
+    slowest: Mapping[ImpairmentTarget, Disturbance]
+    """The lowest limits that `disturb` ever puts on the rate of each site or link."""
     is_merged: dict[LinkId, bool] = field(default_factory=dict)
     """Whether a station's link shares the queue of its endpoint. It is decided only once for each
     link, because a packet keeps its hops."""
@@ -131,10 +132,10 @@ class RoutePlanner:
             for name, profile in dishes_of(scenario, topology).items()
         }
         faults = faults_over_time(scenario, topology, seed, sites.index_of)
-        shares = _least_shares(faults.values())
-        settings = _LinkSettings(model, scenario.link.loss, topology.sky, dishes, replays, shares)
+        slowest = _slowest(faults.values())
+        settings = _LinkSettings(model, scenario.link.loss, topology.sky, dishes, replays, slowest)
         search = search_of(scenario, topology, times_handovers=model.switch_ns > 0)
-        _check_rates(shares, replays, sites)
+        _check_rates(slowest, replays, sites)
         return cls(sites, search, settings, faults, traces)
 
     def routes(
@@ -261,7 +262,7 @@ class _Links:
                 rain = self._rain_shares.get(link, 1)
                 # As in `meshsim path`, rain that leaves no rate loses the packets.
                 hop = _impaired(hop, disturbance.delay_ns, disturbance.loss if rain else 1.0)
-                hop = _slowed(hop, disturbance.rate_share * (rain or 1))
+                hop = replace(hop, rate_bps=disturbance.remaining_bps(hop.rate_bps * (rain or 1)))
             self._hops[link] = hop
 
     def pieces(self, interval: PathInterval, outages: _Outages) -> Iterator[_Piece]:
@@ -355,9 +356,9 @@ class _Links:
         limit = _slowed(Hop(own, site, 0, self._settings.model.rate_bps, trace=trace), share)
         hops: tuple[Hop, ...] = (limit, hop) if own[0] == site else (hop, limit)
         if is_private and trace != NO_TRACE:  # the measured delay includes the light time
-            _, delay_ns, share = self._faults.disturbance_of(*hop.link)
-            rate_bps = self._settings.model.rate_bps * share
-            hops = (Hop(own, hop.node, delay_ns, rate_bps, hop.loss, trace),)
+            disturbance = self._faults.disturbance_of(*hop.link)
+            rate_bps = disturbance.remaining_bps(self._settings.model.rate_bps)
+            hops = (Hop(own, hop.node, disturbance.delay_ns, rate_bps, hop.loss, trace),)
         elif is_private and self._is_merged(hop.link, site):
             hops = (replace(hop, link=own, rate_bps=min(hop.rate_bps, limit.rate_bps)),)
         if ANY_SITE not in hop.link:
@@ -367,9 +368,9 @@ class _Links:
     def _is_merged(self, link: LinkId, station: int) -> bool:
         """Return whether a station's link is never slower than its endpoint, and needs no queue."""
         settings = self._settings
-        share = settings.least_shares.get(sum(link) - station, 1)
-        is_faster = self._clear_bps[link] * share >= settings.model.rate_bps
-        return settings.is_merged.setdefault(link, is_faster)
+        limits = (settings.slowest.get(key, CALM) for key in (sum(link) - station, frozenset(link)))
+        least_bps = min(each.remaining_bps(self._clear_bps[link]) for each in limits)
+        return settings.is_merged.setdefault(link, least_bps >= settings.model.rate_bps)
 
     def _shares_in_rain(self, links: list[LinkId]) -> dict[LinkId, float]:
         """Return the fraction of its rate that each link between ground and space keeps in rain."""
@@ -457,18 +458,25 @@ def _measured_links(
     return tuple(traces), replays
 
 
-def _least_shares(faults: Iterable[LinkFaults]) -> dict[int, float]:
-    """Return the smallest fraction of its rate that each disturbed site ever keeps."""
-    shares: dict[int, float] = {}
+def _slowest(faults: Iterable[LinkFaults]) -> dict[ImpairmentTarget, Disturbance]:
+    """Return the lowest limits on the rate of each site or link that is ever slowed."""
+    slowest: dict[ImpairmentTarget, Disturbance] = {}
     for each in faults:
-        for site, disturbance in each.disturbed.items():
-            shares[site] = min(shares.get(site, 1), disturbance.rate_share)
-    return shares
+        for target, disturbance in each.disturbed.items():
+            before = slowest.get(target, CALM)
+            slowest[target] = Disturbance(
+                rate_share=min(before.rate_share, disturbance.rate_share),
+                rate_bps_max=min(before.rate_bps_max, disturbance.rate_bps_max),
+            )
+    return {target: limits for target, limits in slowest.items() if limits != CALM}
 
 
-def _check_rates(shares: Mapping[int, float], replays: Iterable[LinkId], sites: SiteNames) -> None:
+def _check_rates(
+    slowed: Iterable[ImpairmentTarget], replays: Iterable[LinkId], sites: SiteNames
+) -> None:
     """Refuse a `disturb` that lowers the rate of a site whose rate a measured trace sets."""
+    ends = {end for each in slowed for end in ((each,) if isinstance(each, int) else each)}
     for site in map(max, replays):
-        if shares.get(site, 1) < 1:
+        if site in ends:
             message = f"a trace sets the rate of {sites.names[site]}, so disturb cannot"
             raise ScenarioError(f"{message}: remove its rate", "timeline")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import NamedTuple
 
 from meshd.orbits.sky import parse_duration
 from protocols.types import Duration, Instant
+from sim.engine.medium import ImpairmentTarget, impairment_between
 from sim.scenario.actions import (
     Action,
     Calm,
@@ -24,7 +26,7 @@ from sim.scenario.actions import (
     Restore,
 )
 from sim.scenario.errors import ScenarioError
-from sim.scenario.node_selection import as_names
+from sim.scenario.node_selection import affected_nodes, impairment_targets
 from sim.scenario.schedule import HOLDER, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -43,11 +45,16 @@ _UNSUPPORTED_KEYS = (
 
 
 class Disturbance(NamedTuple):
-    """The impairment that a `disturb` action puts on the links of a site."""
+    """The impairment that a `disturb` action puts on one link, or on all links of a site."""
 
     loss: float = 0.0
     delay_ns: Duration = 0
     rate_share: float = 1.0
+    rate_bps_max: float = inf
+
+    def remaining_bps(self, rate_bps: float) -> float:
+        """Return the data rate that remains of a link's `rate_bps`."""
+        return min(rate_bps * self.rate_share, self.rate_bps_max)
 
 
 CALM = Disturbance()
@@ -67,7 +74,7 @@ class LinkFaults:
     """The sites on one side of a partition."""
     cuts: frozenset[tuple[int, int]] = frozenset()
     """The links that are cut, each with the lower site first."""
-    disturbed: Mapping[int, Disturbance] = field(default_factory=dict)
+    disturbed: Mapping[ImpairmentTarget, Disturbance] = field(default_factory=dict)
 
     @property
     def down(self) -> frozenset[int]:
@@ -84,13 +91,12 @@ class LinkFaults:
         return is_cut or (sender in self.apart) != (receiver in self.apart)
 
     def disturbance_of(self, sender: int, receiver: int) -> Disturbance:
-        """Return the impairment of a link: the sender's, or else the receiver's."""
-        return self.disturbed.get(sender) or self.disturbed.get(receiver, CALM)
+        """Return the impairment of one direction of a link."""
+        return impairment_between(self.disturbed, sender, receiver) or CALM
 
     def after(self, action: Action, index_of: Callable[[str], int]) -> LinkFaults:
         """Return the faults that are in force after an action whose nodes have exact names."""
-        names = action.between if isinstance(action, Cut | Mend) else getattr(action, "nodes", ())
-        sites = frozenset(map(index_of, as_names(names)))
+        sites = frozenset(map(index_of, affected_nodes(action)))
         match action:
             case Outage():
                 return replace(self, isolated=self.isolated | sites)
@@ -111,10 +117,13 @@ class LinkFaults:
             case Heal():
                 return LinkFaults(self.absent, self.killed, disturbed=self.disturbed)
             case Disturb():
-                new = Disturbance(action.loss, parse_duration(action.delay), action.rate)
-                return replace(self, disturbed={**self.disturbed, **dict.fromkeys(sites, new)})
+                delay_ns = parse_duration(action.delay)
+                new = Disturbance(action.loss, delay_ns, action.rate, action.rate_bps or inf)
+                added = dict.fromkeys(impairment_targets(action, index_of), new)
+                return replace(self, disturbed={**self.disturbed, **added})
             case Calm():
-                kept = {site: each for site, each in self.disturbed.items() if site not in sites}
+                ended = set(impairment_targets(action, index_of))
+                kept = {key: each for key, each in self.disturbed.items() if key not in ended}
                 return replace(self, disturbed=kept)
         return LinkFaults(self.absent) if isinstance(action, Recover) else self
 

@@ -9,7 +9,7 @@ from math import inf
 from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
 from protocols.types import SECOND, Duration, Instant, LinkId
 from sim.engine.host import Host
-from sim.engine.medium import RATE_SHARE_MIN, Link, Medium
+from sim.engine.medium import Link, Medium
 
 
 class FlowArcs:
@@ -47,11 +47,9 @@ class FlowArcs:
         """Return whether an arc has a fault whose whole effect only packets can show."""
         medium = self._medium
         for host in (arc.sender, arc.receiver):
-            if host.backlog or host.clock:
+            if host.backlog or host.clock or host.index in medium.dishes:
                 return True
-            if host.index in medium.impairments or host.index in medium.dishes:
-                return True
-        return False
+        return medium.impairment_on(arc.link, arc.side) is not None
 
     def delay_ns(self, arc: Arc) -> Duration:
         """Return the light time of an arc, plus the delay that a fault adds."""
@@ -62,7 +60,7 @@ class FlowArcs:
         """Return the bytes per nanosecond that the link, its faults and its window allow."""
         rate = arc.link_rate(now)
         if fault := self._medium.impairment_on(arc.link, arc.side):
-            rate *= max(fault.rate, RATE_SHARE_MIN) * (1 - fault.loss) * (1 - fault.corrupt)
+            rate *= fault.share_of(rate * 8 * SECOND) * (1 - fault.loss) * (1 - fault.corrupt)
         return min(rate, LINK_FLIGHT_BYTES_MAX / max(1, 2 * self.delay_ns(arc)))
 
 

@@ -2,7 +2,7 @@
 
 All three drivers use it. An "end" is the index of a host. `Medium` finds the channel between two
 ends at a given time, from the contact plan or a cable, and serialises frames onto it in order.
-`Partitions` blocks traffic between ends. An `Impairment` makes the links of one end lose,
+`Partitions` blocks traffic between ends. An `Impairment` makes a link, or all of an end, lose,
 duplicate, delay or corrupt frames, like Linux's netem.
 """
 
@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf, log
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -48,6 +48,11 @@ KEPT_MAX = 8
 
 _SAMPLE_MIN = 2.0**-53
 """Lower bound applied to a uniform random sample, so that its logarithm is finite."""
+
+ImpairmentTarget: TypeAlias = int | frozenset[int]
+"""The subject of an impairment: an end with all its links, or the two ends of a single link."""
+
+_Fault = TypeVar("_Fault")
 
 
 class Medium:
@@ -85,8 +90,8 @@ class Medium:
         self._sites: dict[int, int] = {}
         self._cables: dict[tuple[int, int], LinkChannel] = {}
         self.partitions = Partitions()
-        self.impairments: dict[int, Impairment] = {}
-        """The active link impairments, by the index of the host whose links they affect."""
+        self.impairments: dict[ImpairmentTarget, Impairment] = {}
+        """The active link impairments, by the host or the link that they affect."""
         self.dishes: dict[int, AccessLink] = {}
         """The access link of each host that is a user terminal. It affects all the host's links."""
         self.bytes_carried = 0
@@ -122,10 +127,10 @@ class Medium:
         return not self.partitions.any or self.partitions.is_connected(a, b)
 
     def impairment_on(self, link: Link, side: int) -> Impairment | None:
-        """Return the impairment of frames sent from `side`: the sender's, else the receiver's."""
+        """Return the impairment of frames sent from `side`, if there is one."""
         if not self.impairments:
             return None
-        return self.impairments.get(link.ends[side]) or self.impairments.get(link.ends[1 - side])
+        return impairment_between(self.impairments, link.ends[side], link.ends[1 - side])
 
     def channel_between(self, a: int, b: int, at: Instant) -> LinkChannel | None:
         """Return the channel that a new link between two hosts would use, or None if
@@ -167,7 +172,7 @@ class Medium:
         share = 1.0
         impairment = self.impairment_on(link, side)
         if impairment is not None:
-            share = max(impairment.rate, RATE_SHARE_MIN)
+            share = impairment.share_of(rate)
             rate *= share
             room = impairment.outbox_bytes or room
         if (depart - now) * rate / (8 * SECOND) + transmitter.waiting_bytes + size > room:
@@ -235,6 +240,13 @@ class Medium:
         if sample >= self._loss:
             return 0
         return max(1, int(log(max(sample, _SAMPLE_MIN), self._loss))) if self._resends else 1
+
+
+def impairment_between(
+    faults: Mapping[ImpairmentTarget, _Fault], sender: int, receiver: int
+) -> _Fault | None:
+    """Return the impairment of a frame: its link's, else its sender's, else its receiver's."""
+    return faults.get(frozenset((sender, receiver))) or faults.get(sender) or faults.get(receiver)
 
 
 def _as_expected(
@@ -458,7 +470,7 @@ class FrameDelivery(NamedTuple):
 
 @dataclass(slots=True)
 class Impairment:
-    """Faults applied to all links of one host, in the manner of Linux's netem.
+    """Faults applied to one link or to all links of one host, in the manner of Linux's netem.
 
     `loss`, `burst`, `duplicate`, `reorder`, `corrupt` and `replay` are probabilities per frame.
     """
@@ -472,12 +484,17 @@ class Impairment:
     delay_ns: Duration = 0
     rate: float = 1.0
     """The fraction of the link's data rate that remains."""
+    rate_bps_max: float = inf
     outbox_bytes: int = 0
     """The capacity of each send queue, or 0 for the default."""
     silent_until: Instant = 0
     """The time at which the current loss burst ends."""
     kept: dict[tuple[int, int], deque[bytes]] = field(default_factory=dict)
     """Recent frames that may be replayed, by link id and sending side."""
+
+    def share_of(self, rate_bps: float) -> float:
+        """Return the fraction that remains of a link's data rate."""
+        return min(max(self.rate, RATE_SHARE_MIN), self.rate_bps_max / rate_bps)
 
     def drops(self, key: tuple[int, ...], now: Instant) -> bool:
         """Decide whether a frame is lost, which may start a loss burst.

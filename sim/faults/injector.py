@@ -17,13 +17,14 @@ from protocols.types import SECOND, Cid, Instant
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
-from sim.engine.medium import Impairment, Medium
+from sim.engine.medium import Medium
 from sim.engine.processor import SharedProcessor
 from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.repeated_bytes import RepeatedBytes
 from sim.engine.simulator import Simulator
 from sim.faults.byzantine import Liar
 from sim.faults.damage import intact_blobs
+from sim.faults.impairments import change_impairments
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_on
 from sim.scenario.actions import (
     Backup,
@@ -76,8 +77,8 @@ class FaultInjector:
         self.table: dict[type, Callable[[Any], None]] = {
             Cut: self._cut,
             Mend: lambda action: medium.partitions.mend(*self._ends(action.between)),
-            Disturb: self._disturb,
-            Calm: lambda action: self._each(action, self._calm),
+            Disturb: self._change_impairments,
+            Calm: self._change_impairments,
             Pause: lambda action: self._each(action, self._pause),
             Slow: self._slow,
             ShareCpu: self._share_cpu,
@@ -116,22 +117,8 @@ class FaultInjector:
         self._medium.partitions.cut(*self._ends(action.between), one_way=action.one_way)
         self._links.reachability_changed()
 
-    def _disturb(self, action: Disturb) -> None:
-        for host in self._hosts(action.nodes):
-            self._medium.impairments[host.index] = Impairment(
-                loss=action.loss,
-                burst=action.burst,
-                duplicate=action.duplicate,
-                reorder=action.reorder,
-                corrupt=action.corrupt,
-                replay=action.replay,
-                delay_ns=parse_duration(action.delay),
-                rate=action.rate,
-                outbox_bytes=action.outbox_bytes,
-            )
-
-    def _calm(self, host: Host) -> None:
-        self._medium.impairments.pop(host.index, None)
+    def _change_impairments(self, action: Disturb | Calm) -> None:
+        change_impairments(self._medium, action, lambda name: self._simulator.host(name).index)
 
     # --- slowdowns, pauses and clocks -----------------------------------------------------------
 

@@ -17,7 +17,7 @@ from sim.fuzz.seed_run import run_scenario
 from sim.scenario.actions import Destroy, PublishSky, Revoke, Start
 from sim.scenario.files import check_scenario
 from sim.scenario.input_files import unused_inline_files
-from sim.scenario.node_selection import as_names
+from sim.scenario.node_selection import as_names, link_ends
 from sim.scenario.schema import LetterFlow, PacketFlow, Scenario, Truth
 
 LISTS = ("timeline", "jobs", "packets", "letters")
@@ -173,7 +173,7 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
             if not nodes:
                 continue
             action = msgspec.structs.replace(action, nodes=nodes)
-        elif name in (nodes, *getattr(action, "between", ()), *ends):
+        elif name in (nodes, *link_ends(action), *ends):
             continue
         timeline.append(action)
     truth = scenario.truth

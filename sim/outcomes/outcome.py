@@ -406,3 +406,5 @@ class Outcome(msgspec.Struct, frozen=True):
     """The curves that the script has added to the overview figure, in the order of its calls."""
     marks: tuple[Mark, ...] = ()
     """The instants and periods that the script has labelled in the overview figure."""
+    claims_held: dict[str, int] = {}
+    """The number of times that each of the script's claims held, by its description."""

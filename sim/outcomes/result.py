@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
@@ -57,6 +58,8 @@ class RunResult(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     incomplete: bool = False
     """Whether an error or an interruption ended the run, so that its metrics cover only a part."""
+    claims_held: dict[str, int] = {}
+    """The number of times that each of the script's claims held, by its description."""
 
     @property
     def true_metrics(self) -> dict[str, float]:
@@ -72,6 +75,15 @@ class RunResult(msgspec.Struct, frozen=True):
     def met(self) -> bool:
         """Whether the run passed: all expectations were met, and no claim failed."""
         return not self.broken and all(item.met for item in self.expectations)
+
+
+def claim_rows(result: RunResult) -> list[tuple[bool, str]]:
+    """Return whether each claim held and its text, with repeats counted and failures last."""
+    return [
+        (holds, text if count == 1 else f"{text} ({count:,} times)")
+        for holds, counts in ((True, result.claims_held), (False, Counter(result.broken)))
+        for text, count in counts.items()
+    ]
 
 
 def lateness_warning(result: RunResult) -> str:
@@ -123,6 +135,7 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
         lower_bounds=metrics.lower_bounds,
         replaced={name: v for name, v in metrics.built_in.items() if name in outcome.measured},
         claims=outcome.claims,
+        claims_held=outcome.claims_held,
         warnings=outcome.warnings,
     )
 

@@ -53,7 +53,9 @@ def _distribution(time: str, durations: Durations) -> Plot:
             f"Of {len(durations):,} {item}s, {durations.failed:,} failed and "
             f"{len(durations.unfinished):,} did not finish."
         )
-    return Plot(f"{item}-times", f"Distribution of {item} times", caption, paint, note=note)
+    title = f"Distribution of {item} times"
+    is_blank = len(durations) == 1 or durations.failed == len(durations)
+    return Plot(f"{item}-times", title, caption, paint, note=note, is_blank=is_blank)
 
 
 def _draw_curve(axes: Axes, durations: Durations) -> None:

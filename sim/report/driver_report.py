@@ -10,7 +10,7 @@ from pathlib import Path
 from protocols.errors import InputError
 from sim.experiment import DriverName
 from sim.outcomes.parity import ParityResult
-from sim.outcomes.result import RunResult
+from sim.outcomes.result import RunResult, claim_rows
 from sim.report import html
 from sim.report.driver_table import TextRow, driver_rows, parity_rows
 from sim.report.run_folder import REPORT_FILE
@@ -69,16 +69,20 @@ def _header(
 
 
 def _expectations(results: Sequence[RunResult]) -> str:
-    """Return HTML tables of each expectation's value per driver, and of any failed claims."""
+    """Return HTML tables of each expectation's value per driver, and of the claims."""
     rows = []
     for clauses in zip(*(result.expectations for result in results), strict=True):
         values = [(item.met, _measured(item, clauses[0].expected)) for item in clauses]
         cells = (html.verdict(met, value, value) for met, value in values)
         rows.append((html.code(clauses[0].name), format_number(clauses[0].expected), *cells))
     drivers = (result.driver for result in results)
-    claims = [(result.driver, claim) for result in results for claim in result.broken]
+    claims = [
+        (html.verdict(holds, "held", "broken"), result.driver, text)
+        for result in results
+        for holds, text in claim_rows(result)
+    ]
     return html.table(("", "expected", *drivers), rows) + html.table(
-        ("driver", "claim that did not hold"), claims
+        ("", "driver", "claim"), claims
     )
 
 

@@ -42,11 +42,8 @@ def paragraph(text: str) -> str:
 def question_block(question: str, method: str, expectation: str) -> str:
     """Return HTML that shows a scenario's question, method and expectation side by side."""
     parts = (("Question", question), ("Method", method), ("Expectation", expectation))
-    return (
-        '<div class="asked">'
-        + "".join(f"<div><h3>{title}</h3>{paragraph(text)}</div>" for title, text in parts)
-        + "</div>"
-    )
+    cells = [f"<div><h3>{title}</h3>{paragraph(text)}</div>" for title, text in parts if text]
+    return f'<div class="asked">{"".join(cells)}</div>' if cells else ""
 
 
 def key_figures(rows: Iterable[tuple[str, str, str]]) -> str:

@@ -216,7 +216,8 @@ def _holders(
     for span in spans:
         if span.phase == "held":
             place = (clock.after(span.begin), row_of[span.shard])
-            axes.annotate(f" {span.holder}", place, va="center", fontsize=6.5, color="#ffffff")
+            style = {"va": "center", "fontsize": 6.5, "color": "#ffffff", "in_layout": False}
+            axes.annotate(f" {span.holder}", place, **style)
 
 
 def _height(rows: int) -> float:

@@ -76,11 +76,10 @@ def node_timeline(outcome: Outcome, clock: TimeAxis) -> list[Plot]:
         axes.set_ylim(len(shown), -0.1)
         axes.grid(visible=False, axis="y")
         axes.hlines([row - 0.05 for row in range(1, len(shown))], 0, 1, **_rule(axes))
-        draw_timeline(axes, clock, outcome)
         begin = clock.after(min(bar.begin for bar in bars))
         finish = clock.after(max(bar.finish for bar in bars))
         margin = (finish - begin) / 50 or 1
-        axes.set_xlim(max(0, begin - margin), finish + margin)
+        draw_timeline(axes, clock, outcome, span=(max(0, begin - margin), finish + margin))
 
     note = sentences(
         cap_note(NODES_MAX, len(by_node), "nodes that ran shards", "busiest"),

@@ -161,7 +161,8 @@ def _paths(outcome: Outcome, clock: TimeAxis) -> Plot | None:
         f"{pathless:,} packets did not arrive, and have no path." if pathless else "",
     )
     size = FigureSize(height_in=height_for_rows(len(shown)))
-    return Plot("paths", "Paths, and when they change", caption, paint, size, note=note)
+    title = "Paths, and when they change"
+    return Plot("paths", title, caption, paint, size, note=note, is_blank=not changes)
 
 
 def _pair(axes: Axes, clock: TimeAxis, row: int, packets: list[PacketOutcome]) -> None:

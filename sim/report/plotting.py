@@ -9,6 +9,7 @@ import io
 import math
 import re
 import textwrap
+import warnings
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
@@ -16,7 +17,7 @@ from typing import Any, NamedTuple, TypeAlias
 import matplotlib as mpl
 from matplotlib.colors import ListedColormap, to_rgb
 from matplotlib.figure import Figure
-from matplotlib.ticker import LogFormatter, MaxNLocator
+from matplotlib.ticker import FixedLocator, LogFormatter, MaxNLocator
 
 from meshd.orbits.sky.timescale import DAY
 from protocols.errors import InputError
@@ -69,6 +70,9 @@ WIDTH_IN = 5.4
 
 HEIGHT_IN = 3.0
 """Default height of a plot, in inches."""
+
+LABEL_CHARACTERS = 48
+"""Length to which the label of a row is shortened, so that it leaves room for the axes."""
 
 POINTS_MAX = 4_000
 """Maximum number of marks that are drawn as vector shapes.
@@ -132,6 +136,8 @@ class Plot(NamedTuple):
     """Whether the plot spans the full width of the report instead of one column."""
     note: str = ""
     """A remark on what the plot leaves out, for the caption and the foot of a saved file."""
+    is_blank: bool = False
+    """Whether the plot has nothing to show, so that it is drawn only when asked for by name."""
 
 
 def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:  # noqa: B008
@@ -140,9 +146,11 @@ def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:
     Element ids are prefixed with `name` so that plots do not collide. Theme colours become CSS
     variables, and text remains selectable text.
     """
-    with mpl.rc_context({**_STYLE, "svg.hashsalt": name}):
+    with mpl.rc_context({**_STYLE, "svg.hashsalt": name}), warnings.catch_warnings():
+        # The browser draws the text with its own fonts, so matplotlib's may lack a script.
+        warnings.filterwarnings("ignore", "Glyph .* missing from|Matplotlib currently does not")
         figure = Figure(figsize=size, layout="constrained", facecolor="none")
-        paint(figure.add_subplot())
+        _paint_figure(figure, paint)
         out = io.StringIO()
         none = dict.fromkeys(("Creator", "Date", "Format", "Type"))
         figure.savefig(out, format="svg", metadata=none, dpi=PIXELS_PER_INCH)
@@ -156,6 +164,19 @@ def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:
     for colour, variable in _PAGE.items():
         text = text.replace(colour, f"var(--{variable})")
     return text
+
+
+def _paint_figure(figure: Figure, paint: PaintAxes) -> None:
+    """Draw a plot on an empty figure, and shorten the labels of its rows where necessary."""
+    axes: Axes = figure.add_subplot()
+    paint(axes)
+    if isinstance(axes.yaxis.get_major_locator(), FixedLocator):
+        axes.set_yticklabels([_shortened(each.get_text()) for each in axes.get_yticklabels()])
+
+
+def _shortened(label: str) -> str:
+    half = LABEL_CHARACTERS // 2
+    return label if len(label) <= LABEL_CHARACTERS else f"{label[: half - 1]}…{label[-half:]}"
 
 
 def use_log_scale(axes: Axes, scale: str = "log", which: str = "y", **options: float) -> None:
@@ -221,7 +242,7 @@ def save_plot(plot: Plot, path: Path | None) -> Path:
         )
     with mpl.rc_context({**_STYLE, "svg.hashsalt": plot.name}):
         figure = Figure(figsize=plot.size, layout="constrained")
-        plot.paint(figure.add_subplot())
+        _paint_figure(figure, plot.paint)
         if plot.note:
             note = textwrap.fill(plot.note, int(17 * plot.size.width_in))
             figure.supxlabel(note, fontsize=7, color=MUTED)

@@ -143,7 +143,7 @@ def report_of(run: SavedRun) -> str:
     lost = ((code, count, LOSS_MEANINGS.get(code, "")) for code, count in record.lost.items())
     marks = "Orange dashed lines, or ticks if there are many, mark the actions of the timeline."
     marks = html.paragraph(marks) if actions_of(outcome) else ""
-    plots = run_plots(outcome, run.chart)
+    plots = [plot for plot in run_plots(outcome, run.chart) if not plot.is_blank]
     overview = [plot for plot in plots if plot.name == OVERVIEW]
     others = [plot for plot in plots if plot.name != OVERVIEW]
     return html.page(

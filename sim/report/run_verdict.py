@@ -12,7 +12,7 @@ from math import isfinite, isnan, nan
 from msgspec.structs import replace
 
 from sim.outcomes.flows import BEHIND_COUNTER
-from sim.outcomes.result import lateness_warning, summarize_run
+from sim.outcomes.result import claim_rows, lateness_warning, summarize_run
 from sim.report import html
 from sim.report.run_folder import RunRecord, SavedRun
 from sim.report.units import format_number, unit_of
@@ -141,12 +141,12 @@ def _clause_texts(record: RunRecord, item: Expectation) -> tuple[str, str, str]:
 
 
 def expectations_html(record: RunRecord) -> str:
-    """Return tables of the expectations and of the claims that did not hold, or ""."""
+    """Return tables of the expectations and of the claims, or ""."""
     rows = []
     for item in record.expectations:
         metric, *values = _clause_texts(record, item)
         rows.append((html.verdict(item.met, "met", "not met"), html.code(metric), *values))
-    claims = [(html.verdict(False, "", claim),) for claim in record.broken]
+    claims = [(html.verdict(holds, "held", "broken"), text) for holds, text in claim_rows(record)]
     return html.table(("", "metric", "expected", "measured"), rows) + html.table(
-        ("claims that did not hold",), claims
+        ("", "claim"), claims
     )

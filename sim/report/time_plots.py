@@ -6,6 +6,7 @@ metric a generic plot, so a new metric appears in reports without any change her
 
 from __future__ import annotations
 
+import textwrap
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -24,6 +25,7 @@ from sim.report.plotting import (
     BLUE,
     GREEN,
     GREY,
+    LABEL_CHARACTERS,
     ORANGE,
     PURPLE,
     Axes,
@@ -84,18 +86,30 @@ def actions_of(outcome: Outcome) -> list[TimelineEvent]:
 
 def label_time_axis(axes: Axes, clock: TimeAxis, finish: Instant) -> None:
     """Make the x axis span the run, and name its unit and its origin."""
-    axes.set_xlim(0, clock.after(finish))
+    axes.set_xlim(0, clock.after(finish) or 1)
     axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
 
 
-def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome, y_label: str = "") -> None:
-    """Label the axes, and mark the scenario's timeline actions at their exact times."""
+def draw_timeline(
+    axes: Axes,
+    clock: TimeAxis,
+    outcome: Outcome,
+    y_label: str = "",
+    span: tuple[float, float] | None = None,
+) -> None:
+    """Label the axes, and mark the scenario's timeline actions at their exact times.
+
+    Args:
+        span: The part of the run to show, in the unit of `clock`. By default it is all of it.
+    """
     if y_label:
         axes.set_ylabel(y_label)
     label_time_axis(axes, clock, outcome.finish)
+    left, right = axes.set_xlim(span)
     names: dict[float, dict[str, None]] = {}
     for event in actions_of(outcome):
-        names.setdefault(clock.after(event.at), {})[event.what] = None
+        if left <= clock.after(event.at) <= right:
+            names.setdefault(clock.after(event.at), {})[event.what] = None
     if not names:
         return
     is_few = len(names) <= EVENTS_MAX
@@ -105,11 +119,11 @@ def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome, y_label: str = 
     axes.add_collection(marks, autolim=False)
     labels: dict[float, list[str]] = {}
     for x, actions in names.items() if len(names) <= 4 else ():
-        near = (other for other in labels if x - other < 0.15 * axes.get_xlim()[1])
+        near = (other for other in labels if x - other < 0.15 * (right - left))
         labels.setdefault(next(near, x), []).extend(actions)  # Close labels would overlap.
     for x, words in labels.items():
         where = ("data", "axes fraction")
-        text = ", ".join(words)
+        text = textwrap.fill(", ".join(words), LABEL_CHARACTERS)
         axes.annotate(text, (x, 1.01), xycoords=where, color=ORANGE, fontsize=8, ha="center")
 
 
@@ -164,6 +178,11 @@ def draw_intervals(
     axes.plot(edges, heights[:1] + heights, drawstyle="steps-pre", **style)
 
 
+def _is_blank(*series: Iterable[Sample]) -> bool:
+    """Return whether every sample is zero or was not measured."""
+    return all(not each.value or isnan(each.value) for samples in series for each in samples)
+
+
 def _percent(samples: Iterable[Sample], whole: float = 1.0) -> list[Sample]:
     return [Sample(s.at, s.metric, s.subject, 100 * s.value / whole) for s in samples]
 
@@ -208,7 +227,9 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
         f"Alive: the percentage of nodes that are running, {'exactly' if exact else 'as sampled'}.",
     )
     note = "Known is not measured in a lattice." if isnan(known[0].value) else ""
-    return Plot("gossip", "Gossip convergence", caption, paint, note=note)
+    is_steady = len({sample.value for sample in exact or alive}) == 1
+    is_blank = is_steady and (len(outcome.nodes) == 1 or _is_blank(known))
+    return Plot("gossip", "Gossip convergence", caption, paint, note=note, is_blank=is_blank)
 
 
 def _exactly_alive(outcome: Outcome, sampled: Sequence[Sample]) -> list[Sample]:
@@ -250,7 +271,7 @@ def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plo
         "Bytes sent between two samples, as a percentage of link capacity, in the busier "
         "direction of each link. The peak is link_utilisation_worst."
     )
-    return Plot("utilisation", "Link utilisation", caption, paint)
+    return Plot("utilisation", "Link utilisation", caption, paint, is_blank=_is_blank(worst))
 
 
 def _busiest_links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
@@ -272,7 +293,9 @@ def _busiest_links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> P
     size = FigureSize(height_in=height_for_rows(len(totals)))
     caption = "Bytes over the whole run, including headers and the daemons' own messages."
     note = cap_note(LINKS_MAX, len(links), "links", "busiest")
-    return Plot("busiest", "Busiest links", caption, paint, size, note=note)
+    return Plot(
+        "busiest", "Busiest links", caption, paint, size, note=note, is_blank=_is_blank(totals)
+    )
 
 
 def _queue(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
@@ -302,7 +325,10 @@ def _queue(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
         f"The curve in transit leaves out {untimed:,} lost packets, because the release that made "
         "this run did not record when they were lost."
     )
-    return Plot("queue", "Queue depth", caption, paint, note=note if untimed else "")
+    is_blank = _is_blank(held) and not any(transit.values())
+    return Plot(
+        "queue", "Queue depth", caption, paint, note=note if untimed else "", is_blank=is_blank
+    )
 
 
 def _in_transit(outcome: Outcome) -> tuple[dict[Instant, int], int]:
@@ -366,7 +392,8 @@ def metric_plots(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> lis
                 plots.append(_mesh_metric(outcome, series, metric, clock))
             if named:
                 make_plot = _lines if len(named) <= LINES_MAX else _spread
-                plots.append(make_plot(outcome, series, metric, clock))
+                plot = make_plot(outcome, series, metric, clock)
+                plots.append(plot._replace(is_blank=_is_blank(*named.values())))
     return plots
 
 
@@ -389,7 +416,8 @@ def _mesh_metric(outcome: Outcome, series: SampleSeries, metric: str, clock: Tim
     if metric in outcome.counters:
         exact = format_number(outcome.counters[metric])
         caption += f" The metric {metric}, which is {exact}, also covers the time between samples."
-    return Plot(metric, metric_title(metric), caption, paint)
+    is_blank = _is_blank(series[metric][""])
+    return Plot(metric, metric_title(metric), caption, paint, is_blank=is_blank)
 
 
 def _lines(outcome: Outcome, series: SampleSeries, metric: str, clock: TimeAxis) -> Plot:

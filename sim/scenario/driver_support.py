@@ -108,13 +108,13 @@ def unsupported_reason(action: Action, driver: str) -> str:
             return f"a job over `published` files needs a modelled client{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):
             return f"a TCP stream that is blocked one way carries nothing either way{_HEAP}"
-        case Disturb() if driver == "real":
-            return "loopback TCP has no loss or delay; use the full driver to simulate loss"
+        case Disturb() if driver == "real" and (action.loss or action.burst):
+            return "loopback TCP has no loss; use the full driver to simulate loss"
         case Disturb():
             default = Disturb(nodes=())
-            for field in ("duplicate", "reorder", "corrupt", "replay", "delay", "outbox_bytes"):
+            for field in ("duplicate", "reorder", "corrupt", "replay", "outbox_bytes"):
                 if getattr(action, field) != getattr(default, field):
-                    return f"{field}: a TCP stream supports only loss, burst and rate{_HEAP}"
+                    return f"{field}: a TCP stream supports only loss, burst, delay and rate{_HEAP}"
             return ""
         case _:
             return _HEAP_ONLY.get(type(action), "")
@@ -131,13 +131,6 @@ def check_supported(scenario: Scenario, driver: str) -> None:
         message = f"the links of the {driver} driver always follow the prediction"
         advice = "remove [truth]" if driver == "emulator" else "use the heap or the full driver"
         raise ScenarioError(f"{message}: {advice}", "truth")
-    for key in ("cables", "contacts") if driver == "real" else ():
-        for index, link in enumerate(getattr(scenario, key)):
-            if link.rate_bps or link.back_rate_bps:
-                message = "the real driver cannot limit the rate of loopback TCP"
-                raise ScenarioError(
-                    f"{message}: use the heap or the full driver", f"{key}[{index}]"
-                )
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
             if reason := unsupported_reason(action, driver):

@@ -37,6 +37,8 @@ from protocols.types import HOUR, SECOND
 from sim.scenario.actions import (
     DURATION_FIELDS,
     Action,
+    Calm,
+    Disturb,
     FaultAction,
     FlipBit,
     PublishSky,
@@ -50,6 +52,7 @@ from sim.scenario.actions.base import PlacedAction
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.lineage import reuse_mistakes
+from sim.scenario.node_selection import link_ends
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
@@ -189,7 +192,7 @@ def parse_scenario(text: str, path: Path | None = None) -> Scenario:
     """
     try:
         document = parse_toml(text, str(path or ""), is_terse=True)
-        return scenario_from_mapping(document.data)
+        return scenario_from_mapping({"name": path.stem if path else "scenario", **document.data})
     except DocumentError as error:
         raise ScenarioError(str(error)) from None
     except ScenarioError as error:
@@ -395,8 +398,20 @@ def _check_action(action: Action, prefix: str) -> None:
     if action.radius_km is not msgspec.UNSET:
         raise ScenarioError("a radius needs a region: add `over`", f"{prefix}radius_km")
     for key in ("nodes", "on"):
-        if getattr(action, key, None) == "":
-            raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
+        if getattr(action, key, None) == "" and not link_ends(action):
+            link = ", or a link in `between`" if hasattr(action, "between") else ""
+            raise ScenarioError(f"give `{key}`, or a region in `over`{link}", prefix + key)
+
+
+def _check_impairment(action: Disturb | Calm, prefix: str) -> None:
+    if action.between and (action.nodes != "" or action.over):
+        message = "`between` selects a single link: remove `nodes` and `over`"
+        raise ScenarioError(message, f"{prefix}between")
+    if any("*" in name or "?" in name for name in link_ends(action)):
+        message = "`between` takes two names: give a pattern in `nodes`"
+        raise ScenarioError(message, f"{prefix}between")
+    if isinstance(action, Disturb) and action.rate_bps and action.rate < 1:
+        raise ScenarioError("give `rate` or `rate_bps`, not both", f"{prefix}rate_bps")
 
 
 def _check_placement(action: PlacedAction, prefix: str) -> None:
@@ -408,6 +423,8 @@ def _check_placement(action: PlacedAction, prefix: str) -> None:
 
 def _check_own_keys(action: Action, prefix: str) -> None:
     """Check the keys that only one kind of action has. `prefix` begins each key path."""
+    if isinstance(action, Disturb | Calm):
+        _check_impairment(action, prefix)
     if isinstance(action, Renew):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:
@@ -549,7 +566,8 @@ def to_toml(scenario: Scenario) -> str:
         del data["sample_every"]
     for job in data.get("jobs", ()):
         del job["do"]  # [[jobs]] are always `submit`
-    return format_toml(data, [f"Question: {' '.join(scenario.question.split())}"])
+    question = " ".join(scenario.question.split())
+    return format_toml(data, [f"Question: {question}"] if question else [])
 
 
 def _written(value: Any) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from fnmatch import translate
 from itertools import chain
@@ -11,13 +11,32 @@ from itertools import chain
 from meshd.base.names import matching_nodes, not_found
 from meshd.orbits.sky import Sky
 from protocols.errors import NotFound
-from sim.scenario.actions import NodeSelector
+from sim.engine.medium import ImpairmentTarget
+from sim.scenario.actions import Action, Calm, Disturb, NodeSelector
 from sim.scenario.errors import ScenarioError, at_key
 
 
 def as_names(names: NodeSelector) -> tuple[str, ...]:
     """Normalise a node selector to a tuple, wrapping a single name."""
     return (names,) if isinstance(names, str) else names
+
+
+def link_ends(action: Action) -> tuple[str, ...]:
+    """Return the two ends of the link that an action applies to, or () if it names no link."""
+    return getattr(action, "between", ()) or ()
+
+
+def affected_nodes(action: Action) -> tuple[str, ...]:
+    """Return the ends of an action's link, or else its `nodes`, or () if it has neither."""
+    return link_ends(action) or as_names(getattr(action, "nodes", ()))
+
+
+def impairment_targets(
+    action: Disturb | Calm, index_of: Callable[[str], int]
+) -> Sequence[ImpairmentTarget]:
+    """Return the link, or else the nodes, of an action whose nodes have exact names."""
+    indices = [index_of(name) for name in affected_nodes(action)]
+    return [frozenset(indices)] if action.between else indices
 
 
 def select_nodes(known: Sequence[str] | Sky, wanted: NodeSelector, where: str) -> tuple[str, ...]:

@@ -19,8 +19,8 @@ from sim.scenario.actions import (
     Action,
     Announce,
     Cut,
+    Disturb,
     Kill,
-    Mend,
     NodeSelector,
     Outage,
     Ping,
@@ -39,7 +39,7 @@ from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
 from sim.scenario.lattice_plan import ALL_WHOLE
-from sim.scenario.node_selection import as_names, select_nodes
+from sim.scenario.node_selection import as_names, link_ends, select_nodes
 from sim.scenario.regions import radius_of, satellites_over, with_region
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
@@ -117,7 +117,7 @@ def steps_of(
 
     Args:
         where: The key path of the entry, or "" for a script's action.
-        warn: Is told if a `cut` finds no link, or if the action selects no node and has no steps.
+        warn: Is told if the action finds no link, or if it selects no node and has no steps.
         rng: Draws the arrivals of jobs. By default it depends on the seed and on `where`.
 
     Raises:
@@ -148,9 +148,15 @@ def steps_of(
     elif getattr(action, "nodes", None) == ():
         warn(f"{what} does nothing, because its list of nodes is empty")
         return []
-    if isinstance(action, Cut) and not topology.may_link(*action.between, scenario.end):
-        warn(f"{what} finds no cable or contact between {' and '.join(action.between)}")
+    if ends := _absent_link(action, topology, scenario.end):
+        warn(f"{what} finds no cable or contact between {' and '.join(ends)}")
     return _with_warning_and_end(action, at, scenario, where)
+
+
+def _absent_link(action: Action, topology: Topology, end: Instant) -> tuple[str, ...]:
+    """Return the ends of a fault's link if nothing joins them before `end`, and otherwise ()."""
+    ends = link_ends(action) if isinstance(action, Cut | Disturb) else ()
+    return ends if ends and not topology.may_link(ends[0], ends[1], end) else ()
 
 
 def _with_warning_and_end(
@@ -194,9 +200,9 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
         name = getattr(action, field, None)
         if isinstance(name, str) and (name or not isinstance(action, StopModel)):
             changes[field] = select_nodes(known, name, f"{where}.{key}")[0]
-    if isinstance(action, Cut | Mend):
+    if ends := link_ends(action):
         changes["between"] = tuple(
-            select_nodes(known, name, f"{where}.between")[0] for name in action.between
+            select_nodes(known, name, f"{where}.between")[0] for name in ends
         )
     if on := getattr(action, "on", ()):
         matches = (select_nodes(known, each, f"{where}.on") for each in as_names(on))

@@ -412,15 +412,15 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     to the scenario) and `members` (named nodes, joined by `contacts` and `cables`).
     """
 
-    name: str
-    """The name of the scenario, with which the name of a run's folder begins."""
-    question: str
+    name: str = ""
+    """The name with which the name of a run's folder begins. By default it is that of the file."""
+    question: str = ""
     """The question that the experiment answers."""
-    method: str
+    method: str = ""
     """A description of how the experiment answers its question."""
-    expectation: str
+    expectation: str = ""
     """The expected answer in words. Only `expect` is checked."""
-    duration: str
+    duration: str = "60s"
     """The length of the run in simulated time."""
     constellation: str = ""
     """A preset, such as `iridium`, or a constellation code."""

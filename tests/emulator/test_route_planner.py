@@ -259,6 +259,16 @@ def test_disturb_impairs_each_link_of_a_site_until_it_ends() -> None:
         assert (route.delay_ns, loss_of(route), route.hops[1].rate_bps) == expected
 
 
+def test_disturb_with_between_impairs_one_link_both_ways_until_it_ends() -> None:
+    disturb = {"do": "disturb", "between": ["d", "b"], "delay": "1ms", "rate_bps": 1e6, "for": "1s"}
+    planner = planner_of(DIAMOND, timeline=[disturb], link={"isl_rate_bps": 10e6})
+    cases = (("ad", 0, 4, 1e6), ("da", 0, 4, 1e6), ("ab", 0, 1, 10e6), ("ad", 1, 3, 10e6))
+    for ends, at_s, delay_ms, rate_bps in cases:
+        route = route_at(planner, ends[0], ends[1], at_s)
+        assert route.delay_ns == delay_ms * MILLISECOND
+        assert min(hop.rate_bps for hop in route.hops) == rate_bps
+
+
 def test_a_trace_replaces_the_link_of_a_station_in_its_direction(tmp_path: Path) -> None:
     (tmp_path / "up.trace").write_text("1\n")
     traces = [{"site": "london", "file": "up.trace", "direction": "up"}]
@@ -270,6 +280,7 @@ def test_a_trace_replaces_the_link_of_a_station_in_its_direction(tmp_path: Path)
 
 
 TRACED = {"site": "a", "file": "up.trace"}
+SLOW_LINK = {"do": "disturb", "between": ["b", "a"], "rate_bps": 1e6}
 
 
 @pytest.mark.parametrize(
@@ -280,6 +291,7 @@ TRACED = {"site": "a", "file": "up.trace"}
         ({"timeline": [{"do": "disturb", "nodes": "a", "corrupt": 0.1}]}, "not model corrupt"),
         ({"timeline": [{"do": "cut", "between": ["a", "b"], "one_way": True}]}, "one_way"),
         ({"timeline": [{"do": "disturb", "nodes": "a", "rate": 0.5}], "traces": [TRACED]}, "sets"),
+        ({"timeline": [SLOW_LINK], "traces": [TRACED]}, "sets"),
         ({"emulator": {"rain": ["20"]}}, "rain needs a constellation"),
         ({"emulator": {"rate": "fast"}}, "not a rate.*emulator.rate"),
         ({"traces": [TRACED | {"site": "z"}]}, r"traces\[0\].site"),

@@ -13,7 +13,6 @@ from protocols.types import SECOND
 from sim.emulator.routes_search import search_of
 from sim.engine.medium import Medium
 from sim.experiment import run_experiment
-from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
 from sim.scenario.schema import Scenario
@@ -105,11 +104,6 @@ def test_a_rate_is_a_finite_number_of_at_least_one_bit_per_second(rate: object) 
 def test_one_link_cannot_have_two_rates_at_once(table: str) -> None:
     with pytest.raises(ScenarioError, match="at other rates"):
         build_topology(pair_with(**{table: [UNEQUAL, UNEQUAL | {"between": ["a", "b"]}]}), Path())
-
-
-def test_the_real_driver_refuses_rates() -> None:
-    with pytest.raises(ScenarioError, match="cannot limit the rate"):
-        check_supported(pair_with(cables=[UNEQUAL]), "real")
 
 
 def test_a_frame_for_a_closed_end_resets_a_link_that_has_a_long_backlog() -> None:

@@ -193,7 +193,7 @@ def test_a_mistake_in_a_python_experiment_is_reported_with_its_line(
         (
             "full",
             'do = "disturb"\nreorder = 0.1',
-            "reorder: a TCP stream supports only loss, burst and rate",
+            "reorder: a TCP stream supports only loss, burst, delay and rate",
         ),
         ("full", 'do = "kill"\ntorn = true', "`torn` commits need a modelled disk"),
         ("real", 'do = "partition"\none_way = true', "carries nothing either way"),
@@ -358,7 +358,7 @@ def test_progress_advances_while_a_plain_function_runs_the_world(tmp_path: Path)
     ("text", "says"),
     [
         ("x = ", "invalid syntax"),
-        ("x = 1", "must open with Question:"),
+        ("x = 1", "give exactly one of constellation, catalog and members"),
         (SCRIPT.replace("async def experiment", "async def experimnt"), "defines no `experiment`"),
         (
             SCRIPT.replace(

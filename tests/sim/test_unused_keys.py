@@ -69,7 +69,9 @@ ALWAYS_USED = {
     "announce": "warning",
     "cut": "between one_way",
     "mend": "between",
-    "disturb": "loss burst duplicate reorder corrupt replay delay rate outbox_bytes",
+    "disturb": "loss burst duplicate reorder corrupt replay delay rate outbox_bytes between"
+    " rate_bps",
+    "calm": "between",
     "slow": "lag",
     "share-cpu": "cost",
     "revoke": "stale_after",

@@ -7,7 +7,7 @@ each value that msgspec refuses, and asks again about its parts.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass
 from functools import cache
 from types import UnionType
@@ -24,6 +24,15 @@ _Record: TypeAlias = type[msgspec.Struct]
 
 TYPO_LIKENESS = 0.8
 """Minimum similarity, from 0 to 1, at which a key is taken for a misspelling of another."""
+
+SYNONYMS = {
+    **dict.fromkeys(("nodes", "hosts"), ("members", "between")),
+    **dict.fromkeys(("links", "edges"), ("cables",)),
+    **dict.fromkeys(("delay", "latency"), ("light", "contact_light")),
+    **dict.fromkeys(("rate", "bandwidth"), ("rate_bps",)),
+    "endpoints": ("between",),
+}
+"""Keys that other network tools use, each with the keys that it may mean here, likeliest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +123,7 @@ def _table_faults(
             hint = _hint(str(key), value, around)
             yield KeyFault((*place, key), f"unknown key {dotted((*place, key))!r}{hint}")
             misspelt += value if isinstance(value, dict) else nearest(str(key), absent, 1, 0.7)
+            misspelt += SYNONYMS.get(key, ())
     if missing := [key for key in absent if fields[key].required and key not in misspelt]:
         yield _fault(place, f"it lacks {', '.join(missing)}")
 
@@ -171,6 +181,8 @@ def _hint(key: str, value: Any, around: tuple[_Table, ...]) -> str:
     here = around[0]
     fields = fields_of(here.record)
     homes = _homes(around)
+    if not isinstance(value, dict) and (meant := _synonyms(key, fields, homes)):
+        return f"; did you mean {' or '.join(meant)}?"
     spelling = did_you_mean(key, fields)
     if nearest(key, fields, 1, TYPO_LIKENESS):
         return spelling + (f" Otherwise it belongs {homes[key]}" if key in homes else "")
@@ -181,6 +193,20 @@ def _hint(key: str, value: Any, around: tuple[_Table, ...]) -> str:
     if near := nearest(key, homes, 1, TYPO_LIKENESS):
         return f"; did you mean {near[0]} {homes[near[0]]}?"
     return spelling
+
+
+def _synonyms(key: str, fields: Container[str], homes: dict[str, str]) -> list[str]:
+    """Return the format's own keys for another tool's key, with their tables if they are elsewhere.
+
+    A key that the format has in another table counts as misplaced, unless this one has a synonym.
+    """
+    meant: list[str] = []
+    for name in SYNONYMS.get(key, ()):
+        if name in fields:
+            return [*meant, name]
+        if name in homes and key not in homes:
+            meant.append(f"{name} {homes[name]}")
+    return meant
 
 
 def _homes(around: tuple[_Table, ...]) -> dict[str, str]:

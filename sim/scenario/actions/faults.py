@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from sim.scenario.actions.base import (
     Fraction,
@@ -122,8 +122,14 @@ class Mend(TimedAction, frozen=True, kw_only=True, tag="mend"):
 
 
 class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
-    """A fault that impairs the links of the selected nodes, similar to Linux's netem."""
+    """A fault that impairs one link, or all links of some nodes, similar to Linux's netem.
 
+    Impairments do not add up. A frame gets the latest one of its link, or else that of its sender,
+    or else that of its receiver.
+    """
+
+    between: tuple[str, str] | UnsetType = UNSET
+    """The two ends of a single link, instead of `nodes`. Both directions are impaired."""
     loss: Fraction = 0.0
     """Fraction of frames that are lost."""
     burst: Fraction = 0.0
@@ -137,18 +143,23 @@ class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
     replay: Fraction = 0.0
     """Fraction of frames that are followed by a replay of an old frame."""
     delay: str = "0ms"
-    """Extra delay of each frame, added to the link's propagation delay."""
+    """Extra one-way delay of each frame, added to the link's propagation delay."""
     rate: Fraction = 1.0
     """Fraction of the link's bandwidth that remains available."""
+    rate_bps: Annotated[float, Meta(ge=1, le=1e15)] | UnsetType = UNSET
+    """Maximum data rate of each direction in bits per second, instead of the fraction `rate`."""
     outbox_bytes: Annotated[int, Meta(ge=0)] = 0
     """Capacity of a link's send buffer in bytes; 0 keeps the default capacity."""
 
     def undo(self) -> Calm:
-        return Calm(nodes=self.nodes)
+        return Calm(nodes=self.nodes, between=self.between)
 
 
 class Calm(NodeAction, frozen=True, kw_only=True, tag="calm"):
-    """An action that ends the link impairments that `disturb` set on the selected nodes."""
+    """An action that ends the impairments that `disturb` set on the same nodes or link."""
+
+    between: tuple[str, str] | UnsetType = UNSET
+    """The two ends of a link that was disturbed with `between`, instead of `nodes`."""
 
 
 class Pause(TemporaryNodeAction, frozen=True, kw_only=True, tag="pause"):
