@@ -304,7 +304,21 @@ GROUPS = {
         "connect.ls",
     ),
     "starlink": ("Read the terminals of a Starlink business account.", "starlink.terminals"),
-    "local": ("Start or remove a mesh of daemons on this machine.", "local.up", "local.down"),
+    "local": (
+        "Run a mesh of daemons on this machine, and inject faults.",
+        "local.up",
+        "local.ls",
+        "local.exec_",
+        "local.logs",
+        "local.slow",
+        "local.cut",
+        "local.heal",
+        "local.kill",
+        "local.start",
+        "local.pause",
+        "local.resume",
+        "local.down",
+    ),
     "example": ("Run example jobs on your own files.", "demo.magika"),
 }
 """Command groups by name: the group's help text, followed by its "module.function" entries."""

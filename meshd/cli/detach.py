@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -39,31 +40,51 @@ def fork_daemon(home: Path) -> dict[str, Any] | None:
     Raises:
         MeshError: "bad-home" if the log file cannot be created, or "time-out" if startup stalls.
     """
+    child, log = fork_to_log(home)
+    if child == 0:
+        return None
+    try:
+        return await_start(Client(home, REPORT_S), child, log)
+    except _EarlyExit as error:
+        print_error(error, "--json" in sys.argv)
+        raise typer.Exit(max(error.status, 1)) from None
+    except (KeyboardInterrupt, MeshError):
+        _end(child)
+        raise
+
+
+def fork_to_log(home: Path, show: Callable[[str], None] = print_status) -> tuple[int, StartLog]:
+    """Fork a child that writes to a home's log. Return its id, or 0 in the child, and the log."""
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         output = os.open(home / LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     except OSError as error:
         message = f"cannot use {home} as a home: {error.strerror}; choose another folder"
         raise MeshError("bad-home", message) from None
-    log = StartLog(home / LOG)
+    log = StartLog(home / LOG, show)
     sys.stdout.flush()
     sys.stderr.flush()
     child = os.fork()
     if child == 0:
         _leave_terminal(output)
-        return None
-    os.close(output)
-    try:
-        return await_start(Client(home, REPORT_S), child, log)
-    except (KeyboardInterrupt, MeshError):
-        _end(child)
-        raise
+    else:
+        os.close(output)
+    return child, log
+
+
+class _EarlyExit(MeshError):
+    """The error with which a daemon exited during its start, and the status of that exit."""
+
+    def __init__(self, error: MeshError, status: int) -> None:
+        super().__init__(error.code, error.message)
+        self.status = status
 
 
 class StartLog:
     """A reader that follows the daemon's log file from its current end, like `tail -f`."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, show: Callable[[str], None] = print_status) -> None:
+        self.show = show
         self.path = path
         self.lines: list[str] = []
         self._offset = path.stat().st_size
@@ -78,7 +99,7 @@ class StartLog:
         self.lines += lines
         for line in lines:
             if line.startswith("meshd: ") and not _is_error(line) and OPEN_WARNING not in line:
-                print_status(line)
+                self.show(line)
         return bool(lines)
 
     def last_error(self) -> MeshError | None:
@@ -94,8 +115,8 @@ def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
     """Wait until the child process answers API requests, and return its identity.
 
     Raises:
-        MeshError: "time-out" if the child makes no progress for `STALL_S`.
-        typer.Exit: If the child exits first. Its error has been printed by then.
+        MeshError: "time-out" if the child makes no progress for `STALL_S`, or the child's own
+            error if it exits first.
     """
     watchdog = Watchdog(STALL_S, time.monotonic())
     quiet = True
@@ -107,7 +128,7 @@ def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
             facts = {}
         quiet &= not log.relay()
         if ended:
-            raise typer.Exit(_report_failure(os.waitstatus_to_exitcode(status), log))
+            raise _failure(os.waitstatus_to_exitcode(status), log)
         if facts.get("pid") == child:
             return facts
         used_s = processor_seconds(child)
@@ -117,7 +138,7 @@ def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
             raise MeshError("time-out", message)
         if watchdog.is_report_due(now):
             if quiet:
-                print_status(f"waiting for the daemon to start: {used_s:g} s of CPU time")
+                log.show(f"waiting for the daemon to start: {used_s:g} s of CPU time")
             quiet = True
         time.sleep(POLL_S)
 
@@ -146,9 +167,8 @@ def _is_error(line: str) -> bool:
     return line.startswith("meshd: ") and line.endswith("]") and ": warning: " not in line
 
 
-def _report_failure(status: int, log: StartLog) -> int:
-    """Print the last error that the daemon logged before it exited, and return the exit code."""
+def _failure(status: int, log: StartLog) -> _EarlyExit:
+    """Return the last error that the daemon logged before it exited."""
     last = f" ({log.lines[-1]})" if log.lines else ""
     message = f"the daemon exited during startup with code {status}{last}; see {log.path}"
-    print_error(log.last_error() or MeshError("not-started", message), "--json" in sys.argv)
-    return status if status > 0 else 1
+    return _EarlyExit(log.last_error() or MeshError("not-started", message), status)

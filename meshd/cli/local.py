@@ -1,66 +1,37 @@
-"""The `meshd local` commands, which start and remove a mesh of daemons on this machine."""
+"""The `meshd local` commands, which start, disturb and remove a mesh on this machine."""
 
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import signal
-import subprocess
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+import sysconfig
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
-import msgspec
 import typer
 
-from meshd.base.child_python import python_command
-from meshd.cli.output import Json, format_count, print_table
-from meshd.cli.up import await_exit
-from meshd.client.connection import DAEMON_VARIABLE, Client
-from meshd.client.local_mesh import (
-    MARKER,
-    is_listening,
-    is_local_mesh,
-    local_folder,
-    node_home,
-    node_homes,
+from meshd.base.units import parse_duration, parse_rate
+from meshd.cli.local_launch import launch
+from meshd.cli.output import Json, format_count, print_outcome, print_result, print_table
+from meshd.client.connection import CAPABILITY_VARIABLE, DAEMON_VARIABLE, Client
+from meshd.client.local_mesh import local_folder, node_home
+from meshd.host.adapters.home_folder import HOME_VARIABLE, home_folder
+from meshd.host.adapters.terminal import (
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
 )
-from meshd.host.adapters.home_folder import home_folder
-from meshd.host.adapters.home_lock import HomeLock
-from meshd.host.adapters.processes import usable_cores
-from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
-from meshd.host.config import JOIN_VARIABLE, PREFIX, Config
-from protocols.errors import InputError, MeshError
-
-LOCAL_NODES_MAX = 32
-"""Maximum number of daemons in a local mesh. Each is a process that uses about 100 MB."""
-
-LINKS = 4
-"""Number of earlier nodes that each node dials, so that five nodes form a full mesh."""
-
-GOSSIP_S = 60.0
-"""Maximum time for which `meshd local up` waits until every node knows all the others."""
-
-POLL_S = 0.05
-"""Seconds between checks of which nodes a daemon knows."""
-
-INHERITED = (
-    "slots",
-    "memory",
-    "compute_speed",
-    "sandbox",
-    "label",
-    "accelerator",
-    "blobs_max_mb",
-    "log_json",
-)
-"""Settings that the local daemons take from `MESHD_*` variables.
-
-The others could make the daemons share a port or a name, or expose them to other machines.
-"""
+from meshd.local.layout import LOCAL_NODES_MAX, TopologyName, read_layout
+from meshd.local.links import LocalLink
+from meshd.local.logs import merged_logs
+from meshd.local.mesh import LocalMesh, changing, creating, remove_mesh
+from meshd.local.process import LocalDaemon, ProcessState
+from protocols.errors import InputError
 
 ParentHome = Annotated[
     Path | None,
@@ -69,9 +40,6 @@ ParentHome = Annotated[
         help="Folder whose subfolder local-mesh contains the daemons' homes. Default: "
         "$MESHD_HOME, or ~/.local/share/meshd.",
     ),
-]
-Count = Annotated[
-    int, typer.Argument(metavar="COUNT", min=1, max=LOCAL_NODES_MAX, help="Number of daemons.")
 ]
 Slots = Annotated[
     int | None,
@@ -83,179 +51,72 @@ Slots = Annotated[
         show_default=False,
     ),
 ]
+CountOrFile = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="COUNT|FILE",
+        help=f"Number of daemons, from 1 to {LOCAL_NODES_MAX}, or a scenario file with members, "
+        "cables and hardware. Default: 3, or the mesh that exists.",
+    ),
+]
+TopologyFlag = Annotated[
+    TopologyName | None,
+    typer.Option(
+        "--topology",
+        help="Links between the daemons. The centre of a star is node-1, and a grid is filled row "
+        "by row. Default: each daemon links to the four before it.",
+    ),
+]
+OneEnd = Annotated[str, typer.Argument(metavar="NODE", help="Name of one end of the link.")]
+OtherEnd = Annotated[str, typer.Argument(metavar="PEER", help="Name of the other end.")]
+Nodes = Annotated[
+    list[str], typer.Argument(metavar="NODE...", help="Names of nodes, or patterns such as '*'.")
+]
 
 
-def up(count: Count = 3, slots: Slots = None, home: ParentHome = None, json: Json = False) -> None:
+def _folder(home: Path | None) -> Path:
+    return local_folder(home_folder(home))
+
+
+def up(
+    size: CountOrFile = None,
+    topology: TopologyFlag = None,
+    slots: Slots = None,
+    home: ParentHome = None,
+    json: Json = False,
+) -> None:
     """Start linked daemons on this machine that accept commands.
 
     The daemons run in the background and listen on loopback only. Other commands, and Mesh() in
     Python, use the first of them unless a daemon runs in the default home. Running this command
-    again starts the daemons that have stopped, and adds more if COUNT is larger.
+    again starts the daemons that have stopped, and adds any new daemons and links.
 
-    Example: meshd local up 5
+    Of a scenario file, the mesh uses members, cables, hardware, and the hardware keys in [node].
+    Every other key gets a warning.
+
+    Example: meshd local up 4 --topology ring
     """
-    folder = local_folder(home_folder(home))
-    homes = [node_home(folder, number) for number in range(1, count + 1)]
-    is_new = _create(folder)
-    with _exclusive(folder):
-        _check_existing(folder, count, slots)
-        try:
-            with working(f"starting {format_count(count, 'daemon')}"):
-                _start([each for each in homes if not is_listening(each)], slots)
-                nodes = _link(homes)
-        except (KeyboardInterrupt, MeshError):
-            if is_new:
-                _remove(folder)
-            raise
+    count = None
+    layout = None
+    if size is not None and re.fullmatch(r"\s*[+-]?[0-9]{1,20}\s*", size):
+        count = int(size)
+        if not 1 <= count <= LOCAL_NODES_MAX:
+            raise InputError("usage", f"COUNT must be from 1 to {LOCAL_NODES_MAX}, not {count}")
+    elif size is not None:
+        if topology or slots:
+            message = f"--topology and --slots need a COUNT, but {size!r} is taken for a file"
+            raise InputError("usage", f"{message}; in a file, write cables and hardware instead")
+        layout = read_layout(Path(size), print_warning)
+    with creating(_folder(home)) as existing:
+        mesh = existing.grow(layout or existing.layout.resized(count, topology), slots, launch)
+        nodes = [daemon.client.get("/v1/id") for daemon in mesh.daemons]
     if json:
-        print_json({"folder": str(folder), "nodes": nodes})
+        print_json({"folder": str(mesh.folder), "nodes": nodes})
     else:
         rows = [(node["name"], node["pid"], node["id"], node["home"]) for node in nodes]
         print_table(("NAME", "PROCESS", "ID", "HOME"), rows, "")
-        print_status("", *_instructions(folder, count, home))
+        print_status("", *_instructions(mesh.folder, len(nodes), home))
     print_warning("every user of this machine can join this mesh and run commands as your user")
-
-
-def down(home: ParentHome = None, json: Json = False) -> None:
-    """Stop the daemons of `meshd local up` and delete their data.
-
-    Their jobs, results and letters are deleted. No other daemon or home is affected.
-
-    Example: meshd local down
-    """
-    folder = local_folder(home_folder(home))
-    names: list[str] = []
-    if is_local_mesh(folder):
-        with _exclusive(folder):
-            names = _remove(folder)
-    if json:
-        print_json({"folder": str(folder), "removed": names})
-    elif names:
-        print_status(f"stopped {format_count(len(names), 'daemon')} and deleted {folder}")
-    else:
-        print_status(f"there is no local mesh at {folder}")
-
-
-def _create(folder: Path) -> bool:
-    """Create and mark the folder of the local mesh, and return False if it already exists."""
-    if is_local_mesh(folder):
-        return False
-    try:
-        folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        folder.mkdir(mode=0o700, exist_ok=True)
-        if any(folder.iterdir()):
-            message = f"{folder} contains files that are not a local mesh; move them, or use --home"
-            raise MeshError("bad-home", message)
-        (folder / MARKER).touch()
-    except OSError as error:
-        message = f"cannot create {folder}: {error.strerror}; choose another folder with --home"
-        raise MeshError("bad-home", message) from None
-    return True
-
-
-@contextmanager
-def _exclusive(folder: Path) -> Iterator[None]:
-    """Keep other `meshd local` commands from changing this mesh at the same time."""
-    lock = HomeLock(folder)
-    try:
-        lock.acquire()
-    except MeshError as error:
-        if error.code != "home-in-use":
-            raise
-        message = f"another `meshd local` command is changing {folder}; wait until it has finished"
-        raise MeshError(error.code, message) from None
-    try:
-        yield
-    finally:
-        lock.release()
-
-
-def _check_existing(folder: Path, count: int, slots: int | None) -> None:
-    """Refuse a request that the daemons which already exist cannot meet."""
-    homes = node_homes(folder)
-    advice = "remove it first with: meshd local down"
-    if len(homes) > count:
-        raise InputError("usage", f"the local mesh already has {len(homes)} daemons; {advice}")
-    for home in filter(is_listening, homes if slots else ()):
-        if Client(home).get("/v1/status")["slots"] != slots:
-            raise InputError("usage", f"the local mesh runs with other --slots; {advice}")
-
-
-def _environment() -> dict[str, str]:
-    """Return the daemons' environment, and warn of each variable that is left out."""
-    settings = {PREFIX + key.upper() for key in Config.__struct_fields__ if key not in INHERITED}
-    settings.add(JOIN_VARIABLE)
-    for name in sorted(settings & os.environ.keys()):
-        print_warning(f"{name} does not apply to the daemons of a local mesh")
-    return {name: value for name, value in os.environ.items() if name not in settings}
-
-
-def _start(homes: Sequence[Path], slots: int | None) -> None:
-    """Run `meshd up --detach` for each home, in batches that keep all cores busy."""
-    environment = _environment()
-    flags = ["--detach", "--json", "--allow-command", "--listen", "127.0.0.1:0"]
-    flags += ["--slots", str(slots)] if slots else []
-    batch = max(usable_cores(), LINKS + 1)
-    for first in range(0, len(homes), batch):
-        starting: dict[Path, subprocess.Popen[bytes]] = {}
-        try:
-            for home in homes[first : first + batch]:
-                command = python_command("-m", "meshd.cli", "up", *flags)
-                starting[home] = subprocess.Popen(
-                    [*command, "--name", home.name, "--home", home],
-                    env=environment,
-                    stdin=subprocess.DEVNULL,
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.DEVNULL,
-                    start_new_session=True,
-                )
-            for home, process in starting.items():
-                _await_started(home, process)
-        finally:
-            for process in starting.values():
-                process.send_signal(signal.SIGINT)  # An unfinished start then ends its daemon.
-            for process in starting.values():
-                process.wait()
-
-
-def _await_started(home: Path, process: subprocess.Popen[bytes]) -> None:
-    """Wait for a `meshd up --detach --json` command, and raise the error that it reports."""
-    output, _ = process.communicate()
-    if process.returncode == 0:
-        return
-    try:
-        error = msgspec.json.decode(output)["error"]
-    except (msgspec.DecodeError, KeyError):
-        message = f"{home.name} did not start: `meshd up` exited with code {process.returncode}"
-        raise MeshError("not-started", message) from None
-    raise MeshError(error["code"], f"{home.name} did not start: {error['message']}")
-
-
-def _link(homes: Sequence[Path]) -> list[dict[str, Any]]:
-    """Link the daemons, wait until each knows all the others, and return their identities."""
-    clients = [Client(home) for home in homes]
-    nodes: list[dict[str, Any]] = [client.get("/v1/id") for client in clients]
-    for index, client in enumerate(clients):
-        for earlier in nodes[max(0, index - LINKS) : index]:
-            client.post("/v1/connect", address=earlier["addresses"][0])
-    deadline = time.monotonic() + GOSSIP_S
-    for client in clients:
-        while missing := _unknown_to(client, nodes):
-            if time.monotonic() >= deadline:
-                message = f"{client.home.name} has not heard from {missing[0]} in {GOSSIP_S:g} s"
-                raise MeshError("time-out", message)
-            time.sleep(POLL_S)
-    return nodes
-
-
-def _unknown_to(client: Client, nodes: Sequence[dict[str, Any]]) -> list[str]:
-    """Return the names of the nodes that a daemon could not place a shard on yet."""
-    ready = {
-        row["node"]
-        for row in client.get("/v1/nodes")
-        if row["state"] == "alive" and row["slots"] is not None and row["delay_ms"] is not None
-    }
-    return [node["name"] for node in nodes if node["id"] not in ready]
 
 
 def _instructions(folder: Path, count: int, home: Path | None) -> list[str]:
@@ -270,6 +131,7 @@ def _instructions(folder: Path, count: int, home: Path | None) -> list[str]:
     option = "" if home is None else f" --home {shlex.quote(str(folder.parent))}"
     return [
         *lines,
+        f"  meshd local ls{option}",
         "  meshd nodes",
         f"  meshd job run --shards {count} -- echo hello",
         "  meshd dashboard",
@@ -277,18 +139,219 @@ def _instructions(folder: Path, count: int, home: Path | None) -> list[str]:
     ]
 
 
-def _remove(folder: Path) -> list[str]:
-    """Stop all daemons of a local mesh, delete its folder, and return the daemons' names."""
-    homes = node_homes(folder)
-    for home in homes:
-        with suppress(MeshError):  # The daemon has already stopped.
-            Client(home).post("/v1/stop")
-    for home in homes:
-        with suppress(OSError, ValueError):  # No daemon has ever locked this home.
-            await_exit(Client(home), home.name, int((home / "lock").read_bytes()))
+def down(home: ParentHome = None, json: Json = False) -> None:
+    """Stop the daemons of `meshd local up` and delete their data.
+
+    Their jobs, results and letters are deleted. No other daemon or home is affected.
+
+    Example: meshd local down
+    """
+    folder = _folder(home)
+    names = remove_mesh(folder)
+    if json:
+        print_json({"folder": str(folder), "removed": names})
+    elif names:
+        print_status(f"stopped {format_count(len(names), 'daemon')} and deleted {folder}")
+    else:
+        print_status(f"there is no local mesh at {folder}")
+
+
+def ls(home: ParentHome = None, json: Json = False) -> None:
+    """List the nodes, processes, addresses, links and faults.
+
+    A daemon that you start yourself can join with `meshd connect ADDRESS`.
+
+    Example: meshd local ls
+    """
+    mesh = LocalMesh.from_folder(_folder(home))
+    nodes = mesh.nodes()
+    links = mesh.links.view()
+    if json:
+        print_json({"folder": str(mesh.folder), "nodes": nodes, "links": links})
+        return
+    rows = [(n["name"], n["state"], n["pid"], " ".join(n["addresses"]) or None) for n in nodes]
+    print_table(("NAME", "STATE", "PROCESS", "ADDRESS"), rows, "no nodes")
+    print_line("")
+    print_table(("LINK", "STATE", "DELAY", "RATE", "FAULT"), list(map(_row, links)), "no links")
+
+
+def _row(link: LocalLink) -> list[object]:
+    rates = [f"{bps / 1e6:g} Mb/s" if bps else "-" for bps in (link.rate_bps, link.back_rate_bps)]
+    rate = ", back ".join(dict.fromkeys(rates))
+    return [" - ".join(link.between), link.state, f"{link.delay_ms:g} ms", rate, link.fault]
+
+
+def slow(
+    node: OneEnd,
+    peer: OtherEnd,
+    delay: Annotated[
+        str | None,
+        typer.Option("--delay", help="One-way delay, such as 100ms. Default: unchanged."),
+    ] = None,
+    rate: Annotated[
+        str | None, typer.Option("--rate", help="Data rate, such as 1Mb/s. Default: unchanged.")
+    ] = None,
+    home: ParentHome = None,
+    json: Json = False,
+) -> None:
+    """Set the delay or the data rate of a link.
+
+    The values replace those of the cable in both directions, until `meshd local heal`. A round
+    trip takes twice the delay.
+
+    Example: meshd local slow node-1 node-2 --delay 100ms --rate 1Mb/s
+    """
+    if delay is None and rate is None:
+        raise InputError("usage", "give --delay, --rate or both, as in: --delay 100ms --rate 1Mb/s")
+    delay_ns = None if delay is None else parse_duration(delay)
+    rate_bps = None if rate is None else parse_rate(rate)
+    link = LocalMesh.from_folder(_folder(home)).links.slow((node, peer), delay_ns, rate_bps)
+    print_outcome(link, f"the link between {node} and {peer} is {link.fault}", json)
+
+
+def cut(node: OneEnd, peer: OtherEnd, home: ParentHome = None, json: Json = False) -> None:
+    """Cut a link silently, as when a laser loses pointing.
+
+    The nodes notice after a few seconds without heartbeats. The cut lasts until
+    `meshd local heal`, even if a node restarts.
+
+    Example: meshd local cut node-1 node-2
+    """
+    link = LocalMesh.from_folder(_folder(home)).links.cut((node, peer))
+    print_outcome(link, f"the link between {node} and {peer} is {link.fault}", json)
+
+
+def heal(
+    ends: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="NODE PEER", help="The two ends of a link. Default: all links."),
+    ] = None,
+    home: ParentHome = None,
+    json: Json = False,
+) -> None:
+    """Restore one link, or every cut and slowed one.
+
+    Nodes that are killed or paused stay so.
+
+    Example: meshd local heal node-1 node-2
+    """
+    if ends and len(ends) != 2:
+        raise InputError("usage", "name the two ends of one link, or no node to heal all links")
+    mesh = LocalMesh.from_folder(_folder(home))
+    with working("healing"):
+        links = mesh.links.heal((ends[0], ends[1]) if ends else None)
+    names = ", ".join(" - ".join(link.between) for link in links)
+    nothing = "the link is neither cut nor slowed" if ends else "no link is cut or slowed"
+    answer = {"healed": [link.between for link in links]}
+    print_outcome(answer, f"healed {names}" if links else nothing, json)
+    for obstacle in filter(None, (daemon.obstacle() for daemon in mesh.daemons)):
+        print_status(obstacle)
+
+
+def kill(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
+    """Kill daemons and their shards with SIGKILL, as in a crash.
+
+    Their data stays, for `meshd local start`.
+
+    Example: meshd local kill node-3
+    """
+    _put_in("stopped", nodes, home, json)
+
+
+def start(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
+    """Start stopped daemons with their data, links and faults.
+
+    Example: meshd local start node-3
+    """
+    with changing(_folder(home)) as mesh:
+        daemons = mesh.select(nodes)
+        _print_change(daemons, mesh.start(daemons, launch), "running", json)
+
+
+def pause(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
+    """Freeze daemons and their shards with SIGSTOP.
+
+    Their connections stay open, but nothing answers until `meshd local resume`.
+
+    Example: meshd local pause node-2
+    """
+    _put_in("paused", nodes, home, json)
+
+
+def resume(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
+    """Let paused daemons and their shards continue.
+
+    Example: meshd local resume node-2
+    """
+    _put_in("running", nodes, home, json)
+
+
+def _put_in(state: ProcessState, nodes: list[str], home: Path | None, json: bool) -> None:
+    with changing(_folder(home)) as mesh:
+        daemons = mesh.select(nodes)
+        _print_change(daemons, mesh.put_in(state, daemons), state, json)
+
+
+def _print_change(
+    daemons: list[LocalDaemon], changed: list[str], state: ProcessState, json: bool
+) -> None:
+    names = [daemon.name for daemon in daemons]
+    if json:
+        print_json({"nodes": names, "state": state, "changed": changed})
+        return
+    for name in names:
+        print_status(f"{name} is {state}" if name in changed else f"{name} was already {state}")
+
+
+def exec_(
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Name of the node.")],
+    command: Annotated[
+        list[str], typer.Argument(metavar="COMMAND...", help="Program and arguments, after --.")
+    ],
+    home: ParentHome = None,
+) -> None:
+    """Run a program that uses one node as its daemon.
+
+    The program runs in the current folder, with MESHD_HOME set to the node's home. Its output and
+    its exit code are those of this command.
+
+    Example: meshd local exec node-2 -- meshd ping node-1
+    """
+    daemon, *others = LocalMesh.from_folder(_folder(home)).select([node])
+    if others:
+        raise InputError("usage", f"{node!r} matches {len(others) + 1} nodes; name one")
+    if obstacle := daemon.obstacle():
+        print_warning(obstacle)
+    remote = (DAEMON_VARIABLE, CAPABILITY_VARIABLE)
+    environment = {name: value for name, value in os.environ.items() if name not in remote}
+    environment[HOME_VARIABLE] = str(daemon.home)
+    if shutil.which("meshd") is None:
+        environment["PATH"] = os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")])
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, which a program inherits.
     try:
-        shutil.rmtree(folder)
-    except OSError as error:
-        message = f"cannot delete {error.filename}: {error.strerror}; remove {folder} yourself"
-        raise MeshError("bad-home", message) from None
-    return [home.name for home in homes]
+        os.execvpe(command[0], command, environment)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "its name is empty"
+        advice = "name an executable file, or a program on the PATH"
+        raise InputError("usage", f"cannot run {command[0]!r}: {reason}; {advice}") from None
+
+
+def logs(
+    nodes: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="NODE...", help="Names of nodes, or patterns. Default: all nodes."),
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new lines until Ctrl-C.")
+    ] = False,
+    home: ParentHome = None,
+    json: Json = False,
+) -> None:
+    """Print the logs of the daemons, merged by time.
+
+    Example: meshd local logs --follow
+    """
+    daemons = LocalMesh.from_folder(_folder(home)).select(nodes or ["*"])
+    width = max(len(daemon.name) for daemon in daemons)
+    for line in merged_logs(daemons, follow=follow):
+        print_result(line, f"{line.node:{width}}  {line.text}", json)

@@ -6,8 +6,6 @@ The daemon's settings (`meshd/host/config.py`) can be given as flags of `meshd u
 
 from __future__ import annotations
 
-import fcntl
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from inspect import Parameter, Signature, signature
@@ -17,7 +15,6 @@ from typing import Annotated, Any, get_type_hints
 import typer
 
 from meshd.base.intake.places import split_places
-from meshd.base.watchdog import Watchdog
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
@@ -32,20 +29,14 @@ from meshd.cli.output import (
     print_outcome,
 )
 from meshd.client.connection import Client
+from meshd.client.daemon_exit import await_exit
 from meshd.host.adapters.address import split_address
 from meshd.host.adapters.disk_space import check_space
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.lost_store import STORE, check_is_home, set_store_aside
-from meshd.host.adapters.processes import processor_seconds
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from meshd.host.config import JOIN_VARIABLE, LISTS, Config, load_config, read_settings
 from protocols.errors import InputError, MeshError
-
-STALL_S = 30.0
-"""Seconds for which `meshd down` waits for a daemon that neither exits nor uses the CPU."""
-
-POLL_S = 0.05
-"""Seconds between checks of whether a stopping daemon has exited."""
 
 WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
 """Environment variable that enables `--wait-for-clock`. Units from `meshd unit` set it."""
@@ -304,7 +295,7 @@ def _start(
     if detach and (facts := fork_daemon(folder)) is not None:
         started(facts)
         return
-    run_daemon = _import_daemon()
+    run_daemon = import_daemon()
     from meshd.daemon.restart import Restarter
 
     restarter = Restarter(flags)
@@ -352,7 +343,7 @@ def _check_new_addresses(listen: Sequence[str], home: Path) -> None:
             raise MeshError("cannot-listen", f"{message}; {advice}")
 
 
-def _import_daemon() -> Callable[..., None]:
+def import_daemon() -> Callable[..., None]:
     """Import trio and py-libp2p, and return the function that runs the daemon.
 
     These imports are slow, so they are deferred until the daemon's own process needs them.
@@ -403,35 +394,3 @@ def down(home: Home = None, json: Json = False) -> None:
     await_exit(client, facts["name"], facts["pid"])
     text = f"{facts['name']} ({facts['id']}) has stopped"
     print_outcome({"id": facts["id"], "stopped": True}, text, json)
-
-
-def await_exit(client: Client, name: str, pid: int) -> None:
-    """Wait until a daemon that was asked to stop has exited.
-
-    Raises:
-        MeshError: "time-out" if it neither exits nor uses the CPU for `STALL_S`.
-    """
-    watchdog = Watchdog(STALL_S, time.monotonic())
-    while _is_up(client):
-        now = time.monotonic()
-        if watchdog.has_stalled(client.remote or int(processor_seconds(pid)), now):
-            place = client.remote or client.home
-            raise MeshError("time-out", f"process {pid} still uses {place}, idle for {STALL_S:g} s")
-        if watchdog.is_report_due(now):
-            print_status(f"waiting for {name} to hand over its work and stop")
-        time.sleep(POLL_S)
-
-
-def _is_up(client: Client) -> bool:
-    """Return whether a local daemon still holds its lock file, or a remote one still responds."""
-    try:
-        if client.remote:
-            client.get("/v1/id")
-            return True
-        with (client.home / "lock").open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    except (OSError, MeshError):
-        return False
-    return False

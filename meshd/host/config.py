@@ -475,6 +475,11 @@ def check_key(key: str, source: str) -> None:
         raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
 
 
+def check_settings(settings: Mapping[str, Any]) -> None:
+    """Check the types and ranges of some settings, and raise "bad-config" with all errors."""
+    _convert(ParsedDocument(dict(settings)), is_stored=False)
+
+
 def _convert(document: ParsedDocument, *, is_stored: bool = True) -> Config:
     """Return the settings of one source, or raise "bad-config" with all of its errors."""
     data = document.data

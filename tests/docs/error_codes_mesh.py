@@ -41,6 +41,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The node is drained or is shutting down, so it accepts no work.",
             "Run `meshd undrain` on it, or wait until it has restarted.",
         ),
+        "no-such-link": (
+            "The two nodes of the local mesh are not neighbours.",
+            "List the links with `meshd local ls`.",
+        ),
         "not-started": (
             "The daemon exited during its start without reporting an error.",
             "Read `daemon.log` in its home, or run `meshd up` in the foreground.",

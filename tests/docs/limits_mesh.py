@@ -245,7 +245,7 @@ REQUESTS = (
         "",
         "watchers-full",
     ),
-    Limit("daemons of `meshd local up`", "meshd.cli:LOCAL_NODES_MAX", "", "usage"),
+    Limit("daemons of `meshd local up`", "meshd.local:LOCAL_NODES_MAX", "", "usage"),
     Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
     Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),
     Limit(

@@ -68,3 +68,13 @@ class HomeLock:
         traceback: TracebackType | None,
     ) -> None:
         self.release()
+
+
+def is_locked(home: Path) -> bool:
+    """Return whether a process holds the `HomeLock` of a home."""
+    try:
+        with (home / "lock").open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False

@@ -1,0 +1,213 @@
+"""The members, cables and hardware of a local mesh, from a named topology or a scenario file."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
+from meshd.base.intake.key_faults import TYPO_LIKENESS, KeyFault, dotted
+from meshd.base.mesh_tables import Cable, Hardware
+from meshd.base.names import fold, matching_nodes, nearest, not_found
+from meshd.base.units import parse_duration
+from meshd.host.adapters.laboratory_folder import check_shape
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.config import check_settings
+from protocols.errors import InputError, MeshError
+from protocols.types import Duration
+
+LOCAL_NODES_MAX = 32
+"""Maximum number of daemons in a local mesh. Each is a process that uses up to 100 MB."""
+
+DEFAULT_COUNT = 3
+"""Number of daemons in a new mesh for which no count is given."""
+
+LINKS = 4
+"""Number of earlier nodes that each node dials by default, so that five form a full mesh."""
+
+TopologyName: TypeAlias = Literal["line", "ring", "star", "grid", "full"]
+"""The topologies that `meshd local up --topology` offers."""
+
+_SETTING_OF_KEY = {"memory_mb": "memory", "speed": "compute_speed", "labels": "label"}
+"""The daemon's setting for each key of `Hardware` whose name differs from it."""
+
+_NODE_KEYS = [key for key in Hardware.__struct_fields__ if key not in ("nodes", "labels")]
+"""The keys of a scenario's `[node]` table on which a local mesh acts."""
+
+
+class LocalLayout(msgspec.Struct, frozen=True):
+    """The daemons and links that a local mesh should have."""
+
+    members: tuple[str, ...]
+    cables: tuple[Cable, ...]
+    settings: dict[str, dict[str, Any]] = {}
+    """The daemon settings that a file gives to each member. It is empty without a file."""
+    topology: TopologyName | None = None
+    """The named topology, or None for the default one and for a file."""
+
+    @classmethod
+    def from_topology(cls, count: int, topology: TopologyName | None = None) -> LocalLayout:
+        """Return the nodes `node-1` to `node-COUNT`, linked without delay in a topology."""
+        names = tuple(f"node-{number}" for number in range(1, count + 1))
+        cables = tuple(
+            Cable((names[later], names[earlier]), "0ms")
+            for earlier in range(count)
+            for later in range(earlier + 1, count)
+            if _is_linked(topology, earlier, later, count)
+        )
+        return cls(names, cables, topology=topology)
+
+    def resized(self, count: int | None, topology: TopologyName | None) -> LocalLayout:
+        """Return the layout that `meshd local up` asks of a mesh that has this one so far."""
+        if count is None and (self.settings or self.topology):
+            return self.from_topology(len(self.members), topology) if topology else self
+        count = count or max(len(self.members), DEFAULT_COUNT)
+        return self.from_topology(count, topology or self.topology)
+
+    def conflict_with(self, wanted: LocalLayout) -> str:
+        """Return why this mesh cannot become another by adding nodes and cables, or ""."""
+        if len(wanted.members) < len(self.members):
+            return f"already has {len(self.members)} daemons"
+        if wanted.members[: len(self.members)] != self.members:
+            return f"has other members ({', '.join(self.members)})"
+        for cable in self.cables:
+            if cable not in wanted.cables:
+                return f"has a link between {' and '.join(cable.between)} that would change"
+        for name in self.members:
+            if self.settings.get(name, {}) != wanted.settings.get(name, {}):
+                return f"has other hardware at {name}"
+        return ""
+
+
+def _is_linked(topology: TopologyName | None, earlier: int, later: int, count: int) -> bool:
+    """Return whether a topology of `count` nodes links two of them, which are numbered from 0."""
+    distance = later - earlier
+    columns = math.ceil(math.sqrt(count))
+    return {
+        None: distance <= LINKS,
+        "line": distance == 1,
+        "ring": distance in (1, count - 1),
+        "star": earlier == 0,
+        "grid": distance == columns or (distance == 1 and later % columns > 0),
+        "full": True,
+    }[topology]
+
+
+def shape_of(cable: Cable) -> tuple[Duration, float | None, float | None]:
+    """Return a cable's delay, and its rates there and back. None is an unlimited rate."""
+    rate_bps = cable.rate_bps or None
+    return parse_duration(cable.light), rate_bps, cable.back_rate_bps or rate_bps
+
+
+# --- files ----------------------------------------------------------------------------------------
+
+
+class _Tables(msgspec.Struct, frozen=True):
+    """The keys of a scenario on which a local mesh acts."""
+
+    members: Annotated[tuple[str, ...], Meta(min_length=1, max_length=LOCAL_NODES_MAX)]
+    node: Hardware
+    """The table `[node]`, as the hardware of all members."""
+    cables: tuple[Cable, ...] = ()
+    hardware: tuple[Hardware, ...] = ()
+
+
+def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
+    """Read the members, cables and hardware of a scenario file, and warn of each other key.
+
+    Raises:
+        InputError: "bad-scenario" with one line for each mistake.
+    """
+    try:
+        document = _used_part(parse_toml(read_user_settings(path), str(path)), warn)
+        tables = document.convert(_Tables)
+        faults: list[KeyFault] = []
+        _check_members(tables, faults)
+        _check_cables(tables, faults)
+        settings = _settings(tables, faults)
+        document.check(faults)
+    except DocumentError as error:
+        raise InputError("bad-scenario", str(error)) from None
+    return LocalLayout(tables.members, tables.cables, settings)
+
+
+def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedDocument:
+    """Return a document with only the keys of `_Tables`, and warn of each key that is dropped."""
+
+    def keep(table: dict[str, Any], used: list[str], prefix: str) -> dict[str, Any]:
+        for key in table:
+            if key not in used:
+                near = nearest(key, used, 1, TYPO_LIKENESS)
+                hint = f"; did you mean {near[0]}?" if near else ""
+                message = f"a local mesh does not act on `{prefix}{key}`{hint}"
+                warn(document.located(document.line(prefix + key), message))
+        return {key: value for key, value in table.items() if key in used}
+
+    data = keep(document.data, list(_Tables.__struct_fields__), "")
+    if "members" not in data:
+        message = 'a local mesh needs the names of its nodes, such as members = ["a", "b"]'
+        raise DocumentError(document.located(None, message))
+    if isinstance(node := data.get("node", {}), dict):
+        data["node"] = keep(node, _NODE_KEYS, "node.") | {"nodes": "*"}
+    return replace(document, data=data)
+
+
+@contextmanager
+def _collect(faults: list[KeyFault], *place: str | int) -> Iterator[None]:
+    """Add an error of the block to `faults`, as a mistake at the key `place`."""
+    try:
+        yield
+    except MeshError as error:
+        faults += [KeyFault(place, f"{dotted(place)}: {x}") for x in error.message.splitlines()]
+
+
+def _check_members(tables: _Tables, faults: list[KeyFault]) -> None:
+    for index, name in enumerate(tables.members):
+        with _collect(faults, "members", index):
+            check_settings({"name": name})
+            if not fold(name):
+                raise InputError("bad-scenario", "a name needs a letter or a digit")
+            if fold(name) in map(fold, tables.members[:index]):
+                raise InputError("bad-scenario", f"two members are called {name!r}; rename one")
+
+
+def _check_cables(tables: _Tables, faults: list[KeyFault]) -> None:
+    for index, cable in enumerate(tables.cables):
+        with _collect(faults, "cables", index, "between"):
+            for name in cable.between:
+                if name not in tables.members:
+                    raise not_found("unknown-node", "member", name, tables.members)
+            ends = set(cable.between)
+            if len(ends) == 1:
+                raise InputError("bad-scenario", "a cable must join two different members")
+            if any(set(other.between) == ends for other in tables.cables[:index]):
+                raise InputError("bad-scenario", "these members already have a cable; keep one")
+        with _collect(faults, "cables", index):
+            delay_ns, *rates_bps = shape_of(cable)
+            for rate_bps in rates_bps:
+                check_shape(delay_ns, rate_bps)
+
+
+def _settings(tables: _Tables, faults: list[KeyFault]) -> dict[str, dict[str, Any]]:
+    """Return each member's daemon settings. A later table overrides an earlier one."""
+    settings: dict[str, dict[str, Any]] = {name: {} for name in tables.members}
+    hardware = {f"hardware[{index}]": table for index, table in enumerate(tables.hardware)}
+    for where, table in {"node": tables.node, **hardware}.items():
+        keys = msgspec.json.decode(msgspec.json.encode(table))  # A stored layout has lists too.
+        nodes = keys.pop("nodes")
+        given = {_SETTING_OF_KEY.get(key, key): value for key, value in keys.items()}
+        with _collect(faults, where):
+            check_settings(given)
+        with _collect(faults, where, "nodes"):
+            for name in matching_nodes(
+                tables.members, [nodes] if isinstance(nodes, str) else nodes
+            ):
+                settings[name] |= given
+    return settings
