@@ -87,7 +87,7 @@ SECTIONS = {
         },
     ),
     "The pytest plugin": (
-        '`pytest_plugins = ["sim.pytest_plugin"]` runs a trio test in simulated time.',
+        '`pytest_plugins = ["sim.pytest_plugin"]` offers meshes and simulated time to tests.',
         ("sim.pytest_plugin:",),
         {"sim_clock": "the fixture `sim_clock`"},
     ),

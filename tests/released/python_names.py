@@ -112,11 +112,13 @@ def python_names(root: Path) -> list[str]:
     scripts = [*root.glob("sim/experiments/*.py"), *root.glob("meshd/examples/*.py")]
     sources = [script.read_text("utf-8") for script in scripts]
     sources += [block for text in texts for block in _FENCED.findall(text)]
-    shown = "\n".join([*sources, (root / "sim/pytest_plugin.py").read_text("utf-8")])
+    plugin = (root / "sim/pytest_plugin.py").read_text("utf-8")
+    shown = "\n".join([*sources, *re.findall(r'""".*?"""', plugin, re.DOTALL)])
     used = {*re.findall(r"\.(\w+)", shown), *re.findall(r"\b([A-Z_]+)=", shown)}
     called = set(re.findall(r"(\w+)\(", shown))
 
-    lines = ["sim.pytest_plugin:sim_clock"]
+    fixtures = re.findall(r"@pytest.fixture\ndef (\w+)", plugin)
+    lines = [f"sim.pytest_plugin:{name}" for name in fixtures]
     for owner in _exported():
         lines += _describe(owner, None, is_called=True)
     for owner in HANDED:
