@@ -199,6 +199,7 @@ LINKS = (
         "bytes",
     ),
     Limit("nodes that are remembered for dialling back", "meshd.network.forwarding:CALLERS_MAX"),
+    Limit("remembered standing links, removed or failed", "meshd.network.forwarding:ENDED_MAX"),
     Limit(
         "signed statements in the gossip table",
         "meshd.network.gossip:TABLE_MAX",
