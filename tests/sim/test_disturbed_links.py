@@ -83,6 +83,14 @@ def test_the_fault_of_a_link_overrides_and_outlasts_that_of_its_node(tmp_path: P
     assert latencies_ms(outcome) == pytest.approx([305, 25, 305, 5], rel=0.03)
 
 
+def test_a_flow_moves_at_the_rate_of_the_fault() -> None:
+    with Simulation(FORK) as mesh:
+        mesh.run_for(2)
+        mesh.do("disturb", between=["a", "b"], rate_bps=80e6)
+        assert mesh.next_arrival(of=mesh.transfer("a", "b", 100_000_000))
+        assert mesh.now_s - 2 == pytest.approx(10, rel=0.03)
+
+
 def test_a_script_is_warned_of_a_link_that_does_not_exist() -> None:
     with Simulation(FORK) as mesh:
         mesh.do("disturb", between=["b", "c"], delay="1s")

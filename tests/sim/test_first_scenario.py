@@ -18,6 +18,7 @@ from tests.sim.script_files import meshsim, write_script
 PAIR = 'members = ["a", "b"]\ncables = [{ between = ["a", "b"] }]\n'
 
 
+@pytest.mark.long
 def test_members_and_cables_are_enough_and_the_file_gives_the_name(tmp_path: Path) -> None:
     path = tmp_path / "lab.toml"
     path.write_text(PAIR, encoding="utf-8")

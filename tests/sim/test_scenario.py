@@ -100,7 +100,7 @@ def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
         ('at = "5s"', 'at = "5 parsecs"', "line 14: not a duration"),
         ('at = "5s"', 'at = "9s"', "line 14: 9s is after the end"),
         ('constellation = "iridium"', "", "one of constellation, catalog and members"),
-        ('name = "small"', "", "name"),
+        ('name = "small"', "name = 1", "name: expected `str`"),
         ("[link]", "[link", "not TOML"),
         ('duration = "8s"', 'duration = "8s"\nepoch = "yesterday"', "line 10: not a time"),
         ('["London", "Sydney"]', '["London"]', "two stations"),

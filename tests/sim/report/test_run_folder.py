@@ -147,8 +147,9 @@ def test_the_page_shows_every_figure_and_says_what_was_asked(run: FinishedRun, f
     ]
     names = [plot.name for plot in run_plots(run.outcome, run.chart)]
     assert set(expected) <= set(names)
-    assert set(names) <= set(page.ids)
-    assert page.tags.count("svg") == len(names)
+    blank = {"paths", "job-times"}  # No path changes, and a single job has no distribution.
+    assert set(names) - set(page.ids) == blank
+    assert page.tags.count("svg") == len(names) - len(blank)
     assert "Do packets <b>arrive</b> & a job's shards?" in page.text
     assert "b" not in page.tags  # text from a scenario is escaped
     assert "Not as expected" in page.text and "✓ met" in page.text and "✗ not met" in page.text
