@@ -69,6 +69,7 @@ class ExperimentMesh(MeshObserver):
     """The simulated mesh, as it is passed to a script's `async def experiment(mesh)`.
 
     Time advances only in `run_for`, `run_until` and `next_arrival`; all else acts at once.
+    Under the `real` driver, time also passes between calls.
     Durations are seconds, or text such as "90s". Nodes are given by name or by a wildcard pattern
     such as `iridium-4-*`. Where one node is needed, a pattern selects its first match.
 

@@ -29,7 +29,7 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Fix the line that the message names; see [Scenarios](../simulation/scenarios.md).",
         ),
         "unsupported-action": (
-            "This driver does not support one of the timeline's actions.",
+            "This driver does not support an action, a call or an argument.",
             "See [Drivers](../simulation/drivers.md).",
         ),
         "fell-behind": (
