@@ -1,4 +1,8 @@
-"""The offloading environment follows Gymnasium's rules and its arithmetic, and can be learned."""
+"""The offloading environment follows Gymnasium's rules and its arithmetic, and can be learned.
+
+Simulated times may exceed the formulas of the manual by 0.1 s, which covers headers and round
+trips.
+"""
 
 from __future__ import annotations
 
