@@ -60,7 +60,7 @@ class LinkFailure(NamedTuple):
     message: str
 
 
-class FailedLinks(dict[NodeId, LinkFailure]):
+class LinkFailures(dict[NodeId, LinkFailure]):
     """The failure of each standing link that has not completed a handshake since, by peer."""
 
     def record(self, node: NodeId, code: str, message: str, now: Instant) -> None:

@@ -50,7 +50,7 @@ from meshd.network.forwarding.dialing import (
     Purpose,
     dial_timeout_ns,
 )
-from meshd.network.forwarding.ended_links import DISCONNECTED, FailedLinks, RemovedLinks
+from meshd.network.forwarding.ended_links import DISCONNECTED, LinkFailures, RemovedLinks
 from meshd.network.forwarding.failure_detector import FailureDetector, HandshakeResult
 from meshd.network.forwarding.handshake import (
     DUPLICATE,
@@ -137,7 +137,7 @@ class Neighbours(DeadlineReporter):
         self._wanted = StandingLinks()
         self.callers = Callers(router.pace)
         self.removed = RemovedLinks()
-        self.failed = FailedLinks()
+        self.failed = LinkFailures()
         self._required: dict[NodeId, tuple[str, ...]] = {}
         """The nodes to which a link is currently needed, with the addresses to dial."""
         self._open_sites: frozenset[int] = frozenset()

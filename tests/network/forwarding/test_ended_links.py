@@ -18,7 +18,7 @@ from meshd.core import (
     Started,
     StatementAccepted,
 )
-from meshd.network.forwarding.ended_links import ENDED_MAX, FailedLinks, RemovedLinks
+from meshd.network.forwarding.ended_links import ENDED_MAX, LinkFailures, RemovedLinks
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.plan_router import PlanRouter
 from protocols.features import V7
@@ -136,7 +136,7 @@ def test_a_failed_link_has_its_first_time_and_latest_error_until_it_returns(end:
 
 def test_the_oldest_of_too_many_ended_links_is_forgotten() -> None:
     removed = RemovedLinks()
-    failed = FailedLinks()
+    failed = LinkFailures()
     effects: list[Effect] = []
     for number in range(ENDED_MAX + 1):
         effects = removed.add(NodeId(str(number)), number)
