@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
-from meshd.base.intake.key_faults import TYPO_LIKENESS, KeyFault, dotted
+from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, KeyFault, dotted
 from meshd.base.mesh_tables import Cable, Hardware
 from meshd.base.names import fold, matching_nodes, nearest, not_found
 from meshd.base.units import parse_duration
@@ -144,7 +144,8 @@ def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedD
     def keep(table: dict[str, Any], used: list[str], prefix: str) -> dict[str, Any]:
         for key in table:
             if key not in used:
-                near = nearest(key, used, 1, TYPO_LIKENESS)
+                near = [each for each in SYNONYMS.get(key, ()) if each in used]
+                near += nearest(key, used, 1, TYPO_LIKENESS)
                 hint = f"; did you mean {near[0]}?" if near else ""
                 message = f"a local mesh does not act on `{prefix}{key}`{hint}"
                 warn(document.located(document.line(prefix + key), message))

@@ -24,6 +24,7 @@ from tests.bench import (
     kernel,
     learned_speeds,
     load,
+    local_start,
     million,
     model_shapes,
     moving_clients,
@@ -106,6 +107,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "releases": releases.show,
     "quiet-releases": quiet.compare,
     "wide-releases": wide.compare,
+    "local-releases": local_start.compare,
 }
 """Subjects that look for regressions since the latest release.
 

@@ -26,7 +26,7 @@ import msgspec
 
 import meshd
 from meshd.host.adapters.home_folder import home_folder
-from meshd.host.adapters.laboratory_folder import LABORATORY
+from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.config import SandboxLevel
 from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.sandbox.confinement import Confinement
@@ -46,7 +46,7 @@ DEVICE_FOLDER = Path("/dev")
 _DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "nvgpu", "davinci*")
 """Patterns for the names in /dev of GPUs and neural processors."""
 
-_LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db", LABORATORY)
+_LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
 """The entries of a home that are hidden even if they are symbolic links to another place."""
 
 
@@ -105,6 +105,8 @@ class Sandbox:
     def hiding_home(self, home: Path) -> Iterator[None]:
         """Hide a daemon's home and the user's default home, for as long as the daemon runs."""
         self.hide(home, *(home / name for name in _LINKED if (home / name).is_symlink()))
+        if laboratory := LaboratoryFolder.of_home(home):
+            self.hide(laboratory.path.parent)  # Any daemon of a local mesh can inject faults.
         with suppress(RuntimeError):  # the user has no home folder
             data = {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}
             self.hide(home_folder(environ=data))
