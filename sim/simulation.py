@@ -73,6 +73,7 @@ class Simulation(BlockingMesh):
         driver: `heap` simulates nodes in this process. `real` starts daemons, for which time passes
             between calls too, and which have no trace. The remaining arguments need `real`.
         allow_commands: Let the daemons run the commands and functions that a `client` submits.
+            Other users of this machine can then run programs as you, over loopback.
         logs: A folder in which each daemon appends to `NAME.log`. By default it is temporary.
         processes: Number of processes over which the daemons are distributed.
         speed: Seconds of mission time for each real second, at most 10.
@@ -144,7 +145,8 @@ class Simulation(BlockingMesh):
         """Return a `meshd.client.Mesh` of a real daemon, which also works after its restart.
 
         Its jobs really run, commands and functions only with `allow_commands`. They and its letters
-        are not among the run's outcomes, and a saved folder cannot repeat them.
+        are not among the run's outcomes, and a saved folder cannot repeat them. Only the
+        scenario's cables and contacts carry frames, so `connect` to any other node times out.
 
         Raises:
             ScenarioError: If `node` matches no node.

@@ -6,6 +6,7 @@ from typing import Any, Generic, Protocol, TypeAlias, TypeVar, Union, get_args
 
 import msgspec
 
+from meshd.core import Note
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
@@ -173,6 +174,12 @@ class SetImpairment(Command[None], frozen=True):
     action: Disturb | Calm | None
 
 
+class ReportNote(Command[None], frozen=True):
+    """Adds a note to the events and the log of every running daemon in the group."""
+
+    note: Note
+
+
 class StartClock(Command[None], frozen=True):
     """Starts mission time at the wall-clock time `real_start`, once all daemons are up."""
 
@@ -222,6 +229,7 @@ AnyCommand: TypeAlias = (
     | SetPaused
     | SetClockSkew
     | SetImpairment
+    | ReportNote
     | StartClock
     | GetSnapshots
     | GetHeld

@@ -52,6 +52,7 @@ from sim.drivers.commands import (
     MarkModelled,
     PostRequest,
     PublishFile,
+    ReportNote,
     SendLetter,
     SendPacket,
     SendReply,
@@ -136,6 +137,7 @@ class LocalDaemonGroup:
             SetImpairment: environment.set_impairment,
             SetPaused: self._set_paused,
             SetClockSkew: self._skew,
+            ReportNote: self._report,
             GetSnapshots: self._snapshots,
             GetHeld: self._held,
             GetJobs: self._jobs,
@@ -251,6 +253,10 @@ class LocalDaemonGroup:
         if daemon is not None:
             # This empty event wakes the daemon, whose sleep was computed with its old clock.
             daemon.driver.post(RecordsLoaded(()))
+
+    def _report(self, command: ReportNote) -> None:
+        for daemon in self.fleet.daemons.values():
+            daemon.driver.report(command.note)
 
     def _presence(self, name: str) -> tuple[Record, ...]:
         daemon = self._daemon(name)

@@ -15,7 +15,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import trio
 
@@ -86,7 +86,8 @@ class RealRun(SteppedRun):
     def outcome_so_far(self) -> Outcome:
         return self.last_outcome or super().outcome_so_far()
 
-    def why_no_flows(self) -> str:
+    def why_no_flows(self) -> NoReturn:
+        """Refuse a transfer that needs flows as a limit of the driver, which a test may skip."""
         raise Unsupported(f"the real driver cannot transfer that much: {super().why_no_flows()}")
 
 

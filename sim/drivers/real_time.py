@@ -21,12 +21,13 @@ import trio
 from msgspec.structs import replace
 
 from meshd.base.child_python import python_command
+from meshd.core import Note
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import HeldClock
 from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
-from sim.drivers.commands import A, Command, StartClock, reply_type
+from sim.drivers.commands import A, Command, ReportNote, StartClock, reply_type
 from sim.drivers.daemon_group import NotificationCallback
 from sim.drivers.daemon_mesh import DaemonMesh
 from sim.drivers.mesh import Mesh
@@ -41,9 +42,21 @@ from sim.drivers.process_channel import (
 )
 from sim.drivers.real_options import RealTimeOptions
 from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
-from sim.scenario.actions import Restart
+from sim.scenario.actions import (
+    Action,
+    Calm,
+    Cut,
+    Disturb,
+    Heal,
+    Mend,
+    Outage,
+    Partition,
+    Recover,
+    Restart,
+    Restore,
+)
 from sim.scenario.errors import ScenarioError
-from sim.scenario.node_selection import as_names
+from sim.scenario.node_selection import affected_nodes, as_names
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
@@ -73,6 +86,12 @@ SHUTDOWN_TIMEOUT_S = 10.0
 
 STDERR_TAIL_BYTES = 2_000
 """Number of trailing bytes of a dead process's standard error that the error message quotes."""
+
+_FAULT_EVENTS: dict[type, str] = {
+    **dict.fromkeys((Cut, Partition, Outage, Disturb), "fault-injected"),
+    **dict.fromkeys((Mend, Heal, Restore, Calm, Recover), "fault-ended"),
+}
+"""The event that the daemons log for each action on links, to explain the timeouts that follow."""
 
 
 class RemoteDaemonGroup:
@@ -177,6 +196,14 @@ class RealMesh(DaemonMesh):
         """Whether `restart` returns only when its daemons are up, which delays the timeline."""
         self._late_ns: Duration = 0
         """The longest delay, in mission time, with which a scheduled time has been reached."""
+
+    async def act(self, action: Action) -> str:
+        name = await super().act(action)
+        if code := _FAULT_EVENTS.get(type(action)):
+            nodes = " and ".join(as_names(affected_nodes(action))) or "all"
+            note = Note(code, {"nodes": nodes, "fault": str(action.__struct_config__.tag)})
+            await self._execute_all([(group, ReportNote(note)) for group in self.groups])
+        return name
 
     async def _restart(self, action: Restart) -> None:
         if self.awaits_restarts:

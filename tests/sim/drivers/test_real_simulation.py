@@ -67,6 +67,8 @@ async def test_the_same_calls_drive_daemons_inside_a_trio_test(leaves_nothing, t
                 refused()
         with pytest.raises(MeshError, match="allow-command"), a.executor(workers=1) as executor:
             executor.submit(os.getpid).result(60)
+        mesh.cut("a", "b")
+        mesh.heal()
         mesh.kill("b")
         mesh.restart("b")
         assert b.status()["name"] == "b"
@@ -75,7 +77,9 @@ async def test_the_same_calls_drive_daemons_inside_a_trio_test(leaves_nothing, t
         assert mesh.finish().sim_seconds == result.sim_seconds
         assert [letter.body for letter in b.receive("mine", wait_s=1)] == [b"for a client"]
         mesh.save(tmp_path, report=False)
-    assert "link-up node=b" in (tmp_path / "logs/a.log").read_text()
+    log = (tmp_path / "logs/a.log").read_text()
+    for line in ("link-up node=b", 'fault-injected nodes="a and b" fault=cut', "fault-ended"):
+        assert line in log
 
 
 @pytest.mark.long
