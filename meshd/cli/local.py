@@ -92,7 +92,7 @@ def up(
     again starts the daemons that have stopped, and adds any new daemons and links.
 
     Of a scenario file, the mesh uses members, cables, hardware, and the hardware keys in [node].
-    Every other key gets a warning.
+    Every other key gets a warning, or an error if it looks like a misspelling.
 
     Example: meshd local up 4 --topology ring
     """
@@ -164,8 +164,7 @@ def ls(home: ParentHome = None, json: Json = False) -> None:
     Example: meshd local ls
     """
     mesh = LocalMesh.from_folder(_folder(home))
-    nodes = mesh.nodes()
-    links = mesh.links.view()
+    nodes, links = mesh.view()
     if json:
         print_json({"folder": str(mesh.folder), "nodes": nodes, "links": links})
         return
@@ -271,7 +270,8 @@ def start(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
 def pause(nodes: Nodes, home: ParentHome = None, json: Json = False) -> None:
     """Freeze daemons and their shards with SIGSTOP.
 
-    Their connections stay open, but nothing answers until `meshd local resume`.
+    Their connections stay open, but nothing answers until `meshd local resume`. While the first
+    node is paused, send commands to another with `meshd local exec`.
 
     Example: meshd local pause node-2
     """

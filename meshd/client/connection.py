@@ -339,7 +339,7 @@ class Client:
         if self.home != home_folder():
             start = f"meshd up --detach --home {self.home}"
         if is_local_mesh(self.home.parent):
-            start += "; or remove the local mesh with: meshd local down"
+            start = "meshd local start NAME; or remove the local mesh with: meshd local down"
         return MeshError(
             "no-daemon", f"no daemon is running at {self.home}; start one with: {start}"
         )

@@ -140,23 +140,28 @@ def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
 
 def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedDocument:
     """Return a document with only the keys of `_Tables`, and warn of each key that is dropped."""
+    misspelt: list[KeyFault] = []
 
     def keep(table: dict[str, Any], used: list[str], prefix: str) -> dict[str, Any]:
         for key in table:
             if key not in used:
                 near = [each for each in SYNONYMS.get(key, ()) if each in used]
                 near += nearest(key, used, 1, TYPO_LIKENESS)
-                hint = f"; did you mean {near[0]}?" if near else ""
-                message = f"a local mesh does not act on `{prefix}{key}`{hint}"
-                warn(document.located(document.line(prefix + key), message))
+                path = prefix + key
+                message = f"a local mesh does not act on `{path}`"
+                if near:
+                    misspelt.append(KeyFault((path,), f"{message}; did you mean {near[0]}?"))
+                else:
+                    warn(document.located(document.line(path), message))
         return {key: value for key, value in table.items() if key in used}
 
     data = keep(document.data, list(_Tables.__struct_fields__), "")
+    if isinstance(node := data.get("node", {}), dict):
+        data["node"] = keep(node, _NODE_KEYS, "node.") | {"nodes": "*"}
+    document.check(misspelt)
     if "members" not in data:
         message = 'a local mesh needs the names of its nodes, such as members = ["a", "b"]'
         raise DocumentError(document.located(None, message))
-    if isinstance(node := data.get("node", {}), dict):
-        data["node"] = keep(node, _NODE_KEYS, "node.") | {"nodes": "*"}
     return replace(document, data=data)
 
 

@@ -9,14 +9,15 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
-from typing import Literal
+from functools import cached_property, partial
+from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from meshd.base.mesh_tables import Cable, NodePair
 from meshd.base.names import fold, not_found
+from meshd.client.connection import Client
 from meshd.host.adapters.laboratory_folder import (
     EmulatedCable,
     InjectedFault,
@@ -27,6 +28,9 @@ from meshd.local.layout import shape_of
 from meshd.local.process import LocalDaemon, settle
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, Duration, NodeId
+
+ANSWER_S = 15.0
+"""Time after which a running daemon that does not answer is treated like a paused one."""
 
 DIALS_AT_ONCE = 8
 """Number of links that are opened concurrently. Each mostly waits for gossip."""
@@ -59,21 +63,36 @@ class LocalLinks:
         self._cables = cables
         self._folder = folder
 
+    @cached_property
+    def identities(self) -> dict[str, dict[str, Any]]:
+        """The answer to `/v1/id` of each member that gives one, by name. Each is asked once."""
+        answers = {}
+        for name, daemon in self._daemons.items():
+            if daemon.state() == "running":
+                with suppress(MeshError):  # It is starting, stopping or hung.
+                    answers[name] = Client(daemon.home, ANSWER_S).get("/v1/id")
+        return answers
+
     def ids(self) -> dict[str, NodeId]:
         """Return the id of each member that has ever been started, by name."""
         stored = {name: node for node, name in self._folder.read().names.items()}
-        return stored | {each.name: each.client.get("/v1/id")["id"] for each in self._running()}
+        return stored | {name: identity["id"] for name, identity in self.identities.items()}
 
     def _running(self) -> list[LocalDaemon]:
-        return [daemon for daemon in self._daemons.values() if daemon.state() == "running"]
+        return [self._daemons[name] for name in self.identities]
 
     # --- opening links --------------------------------------------------------------------------
 
-    def register(self) -> list[str]:
+    def register(self, required: Iterable[str]) -> list[str]:
         """Store the members' ids and cables for the daemons, and return those with a new id.
 
         A member that has lost its home gets a new id, which takes over the faults of the old one.
+
+        Raises:
+            MeshError: "no-daemon" if one of the `required` members does not answer.
         """
+        if silent := [name for name in required if name not in self.identities]:
+            raise MeshError("no-daemon", f"{silent[0]} does not answer; see: meshd local logs")
         ids = self.ids()
         before = self._folder.read().names
         renewed = {old: ids[name] for old, name in before.items() if ids[name] != old}
@@ -122,7 +141,7 @@ class LocalLinks:
         """Return the pairs of members that are both running, and are not cut from each other."""
         ids = self.ids()
         state = self._folder.read()
-        running = {daemon.name for daemon in self._running()}
+        running = set(self.identities)
         return [
             (a, b) for a, b in pairs if {a, b} <= running and not _is_cut(state, (ids[a], ids[b]))
         ]
@@ -138,8 +157,8 @@ class LocalLinks:
                 settle(partial(_missing_news, self._daemons[name], others))
 
     def _dial(self, pair: NodePair) -> None:
-        dialler, target = (self._daemons[name].client for name in pair)
-        address = target.get("/v1/id")["addresses"][0]
+        dialler = self._daemons[pair[0]].client
+        address = self.identities[pair[1]]["addresses"][0]
         for _ in range(DIAL_ATTEMPTS):
             try:
                 dialler.post("/v1/connect", address=address)
@@ -224,7 +243,11 @@ class LocalLinks:
 
     def heal(self, pair: NodePair | None) -> list[LocalLink]:
         """End the fault of one link or of all, and return the healed links as they were before."""
-        links = [link for link in ([self.find(pair)] if pair else self.view()) if link.fault]
+        links = [self.find(pair)] if pair else self.view()
+        if pair and _is_cut(self._folder.read().healed(links[0].ids), links[0].ids):
+            message = f"all links of {' or '.join(pair)} are cut; end that with: meshd local heal"
+            raise InputError("usage", message)
+        links = [link for link in links if link.fault]
         for link in links:
             self._folder.update(partial(LaboratoryState.healed, ends=link.ids))
         self._refresh()

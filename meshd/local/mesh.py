@@ -20,7 +20,7 @@ from meshd.host.adapters.laboratory_folder import LABORATORY, LaboratoryFolder
 from meshd.host.adapters.terminal import print_warning, working
 from meshd.host.config import read_settings
 from meshd.local.layout import LocalLayout
-from meshd.local.links import LocalLinks, connected_groups
+from meshd.local.links import LocalLink, LocalLinks, connected_groups
 from meshd.local.process import LocalDaemon, ProcessState
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 
@@ -81,20 +81,24 @@ class LocalMesh:
             raise NotFound("unknown-node", error.message) from None
         return [daemon for daemon in self.daemons if daemon.name in names]
 
-    def nodes(self) -> list[dict[str, Any]]:
-        """Describe each member and its process. Only a running daemon has addresses."""
-        ids = self.links.ids()
-        return [
-            {
+    def view(self) -> tuple[list[dict[str, Any]], list[LocalLink]]:
+        """Describe the members and the links. Only a daemon that answers has addresses."""
+        links = self.links
+        ids = links.ids()
+        nodes = []
+        for daemon in self.daemons:
+            state = daemon.state()
+            identity = links.identities.get(daemon.name, {})
+            node = {
                 "name": daemon.name,
-                "state": daemon.state(),
+                "state": "unresponsive" if state == "running" and not identity else state,
                 "pid": daemon.pid(),
                 "id": ids.get(daemon.name),
-                "addresses": [] if daemon.obstacle() else daemon.client.get("/v1/id")["addresses"],
+                "addresses": identity.get("addresses", []),
                 "home": str(daemon.home),
             }
-            for daemon in self.daemons
-        ]
+            nodes.append(node)
+        return nodes, links.view()
 
     def grow(self, layout: LocalLayout, slots: int | None, launch: Launch) -> LocalMesh:
         """Start the missing daemons of a layout, open its links, and return the resulting mesh.
@@ -117,8 +121,9 @@ class LocalMesh:
         mesh = LocalMesh(self.folder, layout)
         mesh._launch(mesh.daemons, launch, slots)
         with working("linking the daemons"):
-            mesh.links.register()
-            for a, b in mesh.links.open(layout.members):
+            links = mesh.links
+            links.register(layout.members)
+            for a, b in links.open(layout.members):
                 print_warning(f"the link between {a} and {b} stays cut until: meshd local heal")
         return mesh
 
@@ -127,10 +132,11 @@ class LocalMesh:
         _refuse("paused", daemons)
         started = self._launch(daemons, launch)
         with working("linking the daemons"):
-            for a, b in self.links.open(self.links.register()):
+            links = self.links
+            for a, b in links.open(links.register(daemon.name for daemon in daemons)):
                 advice = "once it is not cut and both run, open it with: meshd local up"
                 print_warning(f"the link between {a} and {b} cannot be set up now; {advice}")
-            self.links.reopen(started)
+            links.reopen(started)
         return started
 
     def put_in(self, state: ProcessState, daemons: Sequence[LocalDaemon]) -> list[str]:
@@ -140,7 +146,11 @@ class LocalMesh:
         affected = [daemon for daemon in daemons if daemon.state() != state]
         for daemon in affected:
             daemon.put_in(state)
-        return [daemon.name for daemon in affected]
+        names = [daemon.name for daemon in affected]
+        if state == "running":
+            with working("linking the daemons"):
+                self.links.reopen(names)
+        return names
 
     def _launch(
         self, daemons: Sequence[LocalDaemon], launch: Launch, slots: int | None = None
@@ -148,8 +158,9 @@ class LocalMesh:
         """Start the stopped ones of some daemons. `meshd config set` overrides their hardware."""
         flags: dict[Path, dict[str, Any]] = {}
         stopped = [daemon for daemon in daemons if daemon.state() == "stopped"]
-        for daemon in stopped:
+        for daemon in daemons:
             self._laboratory.enrol(daemon.home)
+        for daemon in stopped:
             saved = read_settings(daemon.home)
             hardware = self.layout.settings.get(daemon.name, {})
             flags[daemon.home] = {

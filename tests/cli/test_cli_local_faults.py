@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from meshd.cli.output import NO_DAEMON
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.client.local_mesh import FOLDER, node_home
@@ -104,7 +106,12 @@ def test_commands_pause_nodes_admit_guests_and_refuse_the_impossible(
     assert (run.returncode, run.stdout) == (9, f"{local.homes['c']}\n")
     local("pause", "c", "d")
     assert "meshd local resume d" in local.refusal("start", "d")
+    until(lambda: local.peers("a") == ["b"], WITHIN_S)
     local("resume", "c")
+    assert local.links_up() == ["ab", "ac"]
+    Client(local.homes["a"]).post("/v1/faults", nodes=["b"], failed=True)
+    assert "all links of a or b are cut" in local.refusal("heal", "a", "b")
+    assert local("heal")["healed"] == [["b"]]
     nodes = local("ls")["nodes"]
     assert [node["state"] for node in nodes] == ["running", "running", "running", "paused"]
     up(tmp_path / "guest", "--name", "guest")
@@ -120,6 +127,6 @@ def test_commands_pause_nodes_admit_guests_and_refuse_the_impossible(
 def test_job_sees_no_control_socket_through_which_it_could_inject_faults(local: Diamond) -> None:
     if Client(local.homes["b"]).get("/v1/status")["sandbox"]["commands"] != "basic":
         pytest.skip("this machine cannot confine commands")
-    script = f"ls {local.homes['a']} || echo hidden"
+    script = f"{shlex.join(MESHD)} status --home {local.homes['a']}; echo $?"
     run = meshd("job", "run", "--", "sh", "-c", script, MESHD_HOME=str(local.parent))
-    assert run.out == "hidden\n"
+    assert run.out == f"{NO_DAEMON}\n"

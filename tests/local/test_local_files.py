@@ -71,3 +71,12 @@ def test_mesh_with_a_damaged_layout_can_be_removed(tmp_path: Path) -> None:
     with pytest.raises(MeshError, match="meshd local down"):
         LocalMesh.from_folder(tmp_path)
     assert remove_mesh(tmp_path) == ["node-1"]
+
+
+def test_daemon_that_does_not_answer_is_listed_but_fails_a_start(tmp_path: Path) -> None:
+    with creating(tmp_path), HomeLock(tmp_path / "node-1"):
+        mesh = LocalMesh.from_folder(tmp_path)
+        assert mesh.view()[0][0]["state"] == "unresponsive"
+        assert mesh.links.heal(None) == []
+        with pytest.raises(MeshError, match="node-1 does not answer"):
+            mesh.grow(mesh.layout, None, pytest.fail)

@@ -11,13 +11,14 @@ import pytest
 from meshd.local.layout import LOCAL_NODES_MAX, LocalLayout, TopologyName, read_layout, shape_of
 from meshd.local.links import connected_groups
 from protocols.errors import InputError
+from sim.scenario.schema import Hardware, NodeRules, Scenario
 
 FILE = """\
 duration = "1m"
 members = ["a", "b-1", "b-2"]
 cables = [{ between = ["a", "b-1"], rate_bps = 1e6 }]
 hardware = [{ nodes = "b-*", slots = 4, labels = ["gpu"] }, { nodes = ["b-2"], slots = 0 }]
-cabels = []
+contacts = []
 [node]
 speed = 2
 craft = "odc"
@@ -70,7 +71,7 @@ def test_file_gives_hardware_and_cables_and_names_each_other_key(tmp_path: Path)
     assert shape_of(layout.cables[0]) == (5_000_000, 1e6, 1e6)
     assert warnings == [
         f"{path}, line 1: a local mesh does not act on `duration`",
-        f"{path}, line 5: a local mesh does not act on `cabels`; did you mean cables?",
+        f"{path}, line 5: a local mesh does not act on `contacts`",
         f"{path}, line 8: a local mesh does not act on `node.craft`",
     ]
     stored = msgspec.json.decode(msgspec.json.encode(layout), type=LocalLayout)
@@ -89,6 +90,8 @@ def test_file_gives_hardware_and_cables_and_names_each_other_key(tmp_path: Path)
         ('"b-1"],', '"a"],', "line 3: .*two different members"),
         ("1e6 }", '1e6 }, { between = ["b-1", "a"] }', "line 3: .*already have a cable"),
         ("rate_bps = 1e6", 'light = "1h"', "line 3: .*delay of a link"),
+        ("cables", "cabels", "line 3: .*did you mean cables"),
+        ("members", "nodes", "line 2: .*did you mean members"),
         ("rate_bps", "loss", "line 3: .*loss"),
         ("speed = 2", 'files_max_age = "soon"', "line 6: .*files_max_age"),
     ],
@@ -99,3 +102,14 @@ def test_mistake_is_refused_with_its_line(
     (path := tmp_path / "lab.toml").write_text(FILE.replace(right, wrong))
     with pytest.raises(InputError, match=message):
         read_layout(path, lambda warning: None)
+
+
+def test_no_key_of_a_scenario_is_taken_for_a_misspelling(tmp_path: Path) -> None:
+    keys = sorted(set(Scenario.__struct_fields__) - {"members", "cables", "hardware", "node"})
+    keys += [
+        f"node.{k}" for k in NodeRules.__struct_fields__ if k not in Hardware.__struct_fields__
+    ]
+    (path := tmp_path / "lab.toml").write_text(" = 1\n".join([*keys, 'members = ["a"]']))
+    warnings: list[str] = []
+    read_layout(path, warnings.append)
+    assert [warning.split("`")[1] for warning in warnings] == keys
