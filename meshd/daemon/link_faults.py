@@ -55,11 +55,9 @@ class FaultFollower:
                 self._context.driver.report(Note(code, {"nodes": nodes, "fault": fault.describe()}))
 
     def _needs_measuring(self, link: LinkInfo) -> bool:
-        """Return whether this node keeps up a link whose rate has changed from or to a thin one."""
-        rates_bps = {link.first_rate_bps, self._links.rate_bps(link.node)}
+        """Return whether it is up to this node to replace a link now."""
         return (
-            len(rates_bps) > 1
-            and any(rate is not None and rate < THIN_BPS for rate in rates_bps)
+            _is_outdated(link, self._links)
             and link.link not in self._replacing
             and self._context.node.neighbours.wants_standing_link(link.node)
         )
@@ -77,6 +75,25 @@ class FaultFollower:
             await trio.sleep(OVERLAP_S)
             self._links.close(old.link, "rate-changed")
         self._replacing.remove(old.link)
+
+
+def _is_outdated(link: LinkInfo, links: Libp2pLinks) -> bool:
+    """Return whether the rate of a link has changed from or to a thin one since it opened."""
+    rates_bps = {link.first_rate_bps, links.rate_bps(link.node)}
+    return len(rates_bps) > 1 and any(rate is not None and rate < THIN_BPS for rate in rates_bps)
+
+
+async def wait_until_replaced(context: DaemonContext, links: Libp2pLinks) -> None:
+    """Wait until the daemon's outdated links are replaced, for at most the time of a handshake.
+
+    A transfer that began earlier would have to retransmit what it had queued on the old link.
+    """
+
+    def is_replaced() -> bool:
+        standing = {each.link for each in context.node.neighbours.view() if each.standing}
+        return not any(_is_outdated(each, links) for each in links.peers() if each.link in standing)
+
+    await context.driver.wait_until(is_replaced, HANDSHAKE_NS / SECOND)
 
 
 def fault_problems(context: DaemonContext) -> Iterator[Problem]:

@@ -73,7 +73,7 @@ class DaemonApi:
             context, links, self.events, self.applications, self.passes.watch.log
         )
         self.links = LinksApi(context)
-        self.faults = FaultsApi(context)
+        self.faults = FaultsApi(context, links)
         self.records = RecordsApi(context)
         self.certificates = CertificatesApi(context)
         self.outages = OutagesApi(context)

@@ -121,7 +121,7 @@ async def test_a_cut_is_shown_outlives_a_restart_and_ends_at_the_other_end(tmp_p
         await b.api.faults.set_fault(FaultRequest(["b", "a"], failed=False))
         await until(lambda: a.node.neighbours.ready_link(b.context.me) is not None)
         assert a.api.events.counts["fault-ended"] == 1
-        assert a.api.faults.list_faults().faults == []
+        assert (await a.api.faults.list_faults()).faults == []
 
 
 @pytest.mark.long
@@ -130,14 +130,19 @@ async def test_a_slowed_link_is_measured_anew_without_losing_the_peer(
 ) -> None:
     monkeypatch.setattr(RateProbe, "looks_thin", True)  # A daemon in its own process always probes.
     async with local_pair(tmp_path) as (_, a, b):
-        neighbours = a.node.neighbours
+        async with trio.open_nursery() as nursery:
+            request = FaultRequest(["a", "b"], delay_ms=30, rate_bps=2e5)
 
-        def is_measured() -> bool:
-            assert neighbours.ready_link(b.context.me) is not None
-            return len(a.node.router.thin_links) == 2
+            async def slow() -> None:
+                await b.api.faults.set_fault(request)
+                assert [link.first_rate_bps for link in b.links.peers()] == [2e5]
 
-        await b.api.faults.set_fault(FaultRequest(["a", "b"], delay_ms=30, rate_bps=2e5))
-        await until(is_measured)
+            def is_measured() -> bool:
+                assert a.node.neighbours.ready_link(b.context.me) is not None
+                return len(a.node.router.thin_links) == 2
+
+            nursery.start_soon(slow)
+            await until(is_measured)
         (ping,) = (await a.api.links.ping(PingRequest("b", count=1))).pings
         assert ping.measured_rtt_ms is not None and ping.measured_rtt_ms >= 60
         await a.api.faults.set_fault(FaultRequest(["a", "b"], failed=False))
@@ -156,12 +161,14 @@ async def test_a_request_that_would_have_no_effect_or_is_not_the_owners_is_refus
         for daemon, request, reason in (
             (guest, FaultRequest(["a", "guest"], failed=False), "injected at a, end it there"),
             (a, FaultRequest(["a", "guest"], delay_ms=5), "both of its ends"),
+            (a, FaultRequest(["a"], failed=False), "one of a and guest; end that"),
             (a, FaultRequest(["a", "a"], delay_ms=5), "two different nodes"),
             (a, FaultRequest(["a", "b"], failed=False, rate_bps=1e6), '"failed": true'),
         ):
             with pytest.raises(MeshError, match=reason):
                 await daemon.api.faults.set_fault(request)
-        assert [each.nodes for each in a.api.faults.list_faults().faults] == [["a", "guest"]]
+        (fault,) = (await a.api.faults.list_faults()).faults
+        assert fault.nodes == ["a", "guest"]
         current_principal.set(Principal(rights=frozenset({"manage"})))
         with pytest.raises(MeshError, match="only the owner"):
             await a.api.faults.set_fault(FaultRequest(["a", "b"]))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from meshd.daemon.api.schema.faults import FaultList, FaultRequest, FaultRow
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.link_faults import end_names
+from meshd.daemon.link_faults import end_names, wait_until_replaced
 from meshd.host.adapters.laboratory_folder import InjectedFault
+from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, NodeId
@@ -14,11 +15,12 @@ from protocols.types import MILLISECOND, NodeId
 class FaultsApi:
     """The handlers of `/v1/faults`, which act on the daemon's `Laboratory`."""
 
-    def __init__(self, context: DaemonContext) -> None:
+    def __init__(self, context: DaemonContext, links: Libp2pLinks) -> None:
         self._context = context
+        self._links = links
         self._laboratory = context.laboratory
 
-    def list_faults(self) -> FaultList:
+    async def list_faults(self) -> FaultList:
         """List the injected faults. Every earlier change of a local mesh is then in force here.
 
         Raises:
@@ -28,6 +30,7 @@ class FaultsApi:
         laboratory.refresh()
         if laboratory.read_error is not None:
             raise laboratory.read_error
+        await wait_until_replaced(self._context, self._links)
         rows = [
             FaultRow(
                 nodes=end_names(self._context, fault),
@@ -59,15 +62,16 @@ class FaultsApi:
         if slows and not (request.failed and len(ends) == 2):
             message = 'a delay or a rate needs two different nodes, and "failed": true'
             raise InputError("bad-request", message)
-        if not request.failed:
+        if request.failed:
+            delay_ns = None if request.delay_ms is None else round(request.delay_ms * MILLISECOND)
+            since = self._context.clock.real()
+            fault = InjectedFault(ends, since, not slows, delay_ns, request.rate_bps)
+            self._check_injectable(fault)
+            await laboratory.update(lambda state: state.with_fault(fault))
+        else:
             self._check_restorable(ends)
             await laboratory.update(lambda state: state.healed(ends))
-            return request
-        delay_ns = None if request.delay_ms is None else round(request.delay_ms * MILLISECOND)
-        since = self._context.clock.real()
-        fault = InjectedFault(ends, since, not slows, delay_ns, request.rate_bps)
-        self._check_injectable(fault)
-        await laboratory.update(lambda state: state.with_fault(fault))
+        await wait_until_replaced(self._context, self._links)
         return request
 
     def _find(self, text: str) -> NodeId:
@@ -91,9 +95,16 @@ class FaultsApi:
             raise MeshError("no-laboratory", message)
 
     def _check_restorable(self, ends: tuple[NodeId, ...]) -> None:
-        """Refuse to report the end of a fault that a daemon outside this laboratory may hold."""
-        outside = [node for node in ends if not self._laboratory.includes(node)]
-        if outside and self._laboratory.state.fault_at(ends) is None:
+        """Refuse to end a fault that does not exist, if another fault or daemon may be meant."""
+        state = self._laboratory.state
+        if state.fault_at(ends) is not None:
+            return
+        for fault in state.faults:
+            if set(fault.ends) < set(ends) or set(ends) < set(fault.ends):
+                names = " and ".join(end_names(self._context, fault))
+                message = f"there is no such fault, but there is one of {names}; end that instead"
+                raise MeshError("no-laboratory", message)
+        if outside := [node for node in ends if not self._laboratory.includes(node)]:
             names = " or ".join(map(self._context.names.name_of, outside))
             message = f"this daemon has no such fault; if it was injected at {names}, end it there"
             raise MeshError("no-laboratory", message)

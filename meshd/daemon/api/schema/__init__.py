@@ -34,7 +34,6 @@ from meshd.daemon.api.schema.daemon import (
     DashboardAnswer,
     DashboardRequest,
     DrainAnswer,
-    FaultRequest,
     LatticeSummary,
     LinkRefusalInfo,
     MemberCounts,
@@ -61,6 +60,7 @@ from meshd.daemon.api.schema.elements import (
     VersionEffects,
     VersionInfo,
 )
+from meshd.daemon.api.schema.faults import FaultRequest
 from meshd.daemon.api.schema.invitations import InvitationAnswer, InvitationReply, InvitationUpdate
 from meshd.daemon.api.schema.letters import (
     LetterState,

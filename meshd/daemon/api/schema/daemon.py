@@ -352,15 +352,6 @@ class RestartAnswer(msgspec.Struct):
     """Consequences of the restart that the user may not expect, such as nodes being refused."""
 
 
-class FaultRequest(Request, frozen=True):
-    """A request to inject or clear a fault in an emulated mesh."""
-
-    nodes: Annotated[list[str], Meta(min_length=1, max_length=2)]
-    """One node, or the two ends of a link, by name, site or id."""
-    failed: bool = True
-    """True makes the node or link fail; false restores it."""
-
-
 class DashboardRequest(Request, frozen=True):
     """Options for serving the web dashboard."""
 
