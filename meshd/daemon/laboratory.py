@@ -52,6 +52,8 @@ class Laboratory:
         """The source of the ids of streams, sessions and models. The simulator seeds it."""
         self.open_model_worker: OpenWorker | None = None
         """The simulator's replacement for a model worker's process, given the worker's files."""
+        self.scripted_faults: Callable[[], list[str]] = list
+        """Describes each fault that an experiment holds in its own model of the links."""
         self._cuts: set[frozenset[NodeId]] = set()
         self._delays_s: dict[tuple[NodeId, NodeId], float] = {}
         self._rates_bps: dict[tuple[NodeId, NodeId], float | None] = {}

@@ -111,6 +111,8 @@ def fault_problems(context: DaemonContext) -> Iterator[Problem]:
             f"{fault.describe()} since {format_time(fault.since)}"
         )
         yield Problem("fault-injected", message, advice)
+    for text in laboratory.scripted_faults():
+        yield Problem("fault-injected", f"injected fault: {text}", "only the experiment can end it")
 
 
 def end_names(context: DaemonContext, fault: InjectedFault) -> list[str]:

@@ -17,6 +17,7 @@ from typing import Any
 import trio
 import trio.lowlevel
 
+from meshd.base.names import some_names
 from meshd.core import Event
 from meshd.core.ports import ClockPort, WorkerPort
 from meshd.daemon.context import LightDelay
@@ -257,6 +258,8 @@ class RealEnvironment(ExperimentEnvironment):
         self._nursery = nursery
         self._names = {self.node_id_of(name): name for name in setting.names}
         self._daemons: dict[str, Daemon] = {}
+        self._partitions = SetPartitions()
+        self.laboratory.scripted_faults = self._describe_faults
 
     def now(self) -> Instant:
         return self.clock.now()
@@ -277,6 +280,7 @@ class RealEnvironment(ExperimentEnvironment):
     def set_partitions(self, command: SetPartitions) -> None:
         """Replace all partitions. Links across one go silent, and each end times out by itself."""
         super().set_partitions(command)
+        self._partitions = command
         for name, daemon in self._daemons.items():
             for info in daemon.links.peers():
                 if not self._is_connected(name, info.node):
@@ -287,6 +291,22 @@ class RealEnvironment(ExperimentEnvironment):
     def set_impairment(self, command: SetImpairment) -> None:
         super().set_impairment(command)
         self.laboratory.notify()
+
+    def _describe_faults(self) -> list[str]:
+        """Return a sentence for each partition and impairment, which a daemon's status shows."""
+        partitions = self._partitions
+        texts = [f"the link between {a} and {b} is cut" for a, b in partitions.cuts]
+        texts += [f"every link of {name} is cut" for name in partitions.isolated_each]
+        if group := partitions.isolated_group:
+            texts.append(f"a partition separates {some_names(group)} from the other nodes")
+        names = list(self._ends)
+        for target in self.medium.impairments:
+            if isinstance(target, int):
+                texts.append(f"every link of {names[target]} is disturbed")
+            else:
+                a, b = sorted(names[end] for end in target)
+                texts.append(f"the link between {a} and {b} is disturbed")
+        return texts
 
     def _end_silent_link(self, daemon: Daemon, link: LinkId, peer: NodeId) -> None:
         if not self._is_connected(daemon.name, peer):

@@ -47,6 +47,11 @@ def wait_until(holds: Callable[[], object]) -> None:
     raise AssertionError("the condition never held")
 
 
+def shown_faults(client: Mesh) -> list[str]:
+    problems = [each for each in client.status()["problems"] if each["code"] == "fault-injected"]
+    return [each["message"].removeprefix("injected fault: ") for each in problems]
+
+
 def wait_until_joined(client: Mesh) -> None:
     wait_until(lambda: sum(bool(node["slots"]) for node in client.nodes()) == 2)
 
@@ -68,7 +73,14 @@ async def test_the_same_calls_drive_daemons_inside_a_trio_test(leaves_nothing, t
         with pytest.raises(MeshError, match="allow-command"), a.executor(workers=1) as executor:
             executor.submit(os.getpid).result(60)
         mesh.cut("a", "b")
+        mesh.do("disturb", nodes="b", delay="1ms")
+        assert shown_faults(a) == [
+            "the link between a and b is cut",
+            "every link of b is disturbed",
+        ]
         mesh.heal()
+        mesh.do("calm", nodes="b")
+        assert shown_faults(a) == []
         mesh.kill("b")
         mesh.restart("b")
         assert b.status()["name"] == "b"
