@@ -68,6 +68,6 @@ class _Reader:
                 self._offset += len(line)
                 text = line[:-1].decode(errors="backslashreplace")
                 if found := _TIME.match(text):
-                    with suppress(ValueError):
-                        self._at = datetime.fromisoformat(found[1])
+                    with suppress(msgspec.ValidationError):
+                        self._at = msgspec.convert(found[1], datetime)
                 yield LocalLogLine(self._name, self._at, text)
