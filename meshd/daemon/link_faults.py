@@ -1,12 +1,13 @@
 """Reports the faults of a daemon's laboratory, and has its node measure the links that they slow.
 
-A node measures the rate of a standing link only when the link opens, and derives its timeouts from
-that. A link that becomes thin, or ceases to be, is therefore replaced make-before-break: the node
-measures a second link to the same peer, and moves to it without ever losing that peer.
+A node measures the rate of a standing link only when the link opens, and its delay only while it is
+idle. Send windows, timeouts and routes depend on both. A link that has changed is therefore
+replaced make-before-break: the node measures a second link to the same peer, and moves to it.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import trio
@@ -15,11 +16,14 @@ from meshd.core import Note
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.laboratory_folder import InjectedFault, LaboratoryState
-from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
-from meshd.network.forwarding.neighbours import HANDSHAKE_NS
+from meshd.host.adapters.libp2p.links import EmulatedShape, Libp2pLinks, LinkInfo
+from meshd.network.forwarding.neighbours import HANDSHAKE_NS, Neighbour
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.route_rates import THIN_BPS
-from protocols.types import SECOND, LinkId
+from protocols.types import SECOND, Instant, LinkId
+
+DELAY_CHANGE_S = 0.01
+"""Change of a link's delay from which it is measured anew. Send windows allow for a smaller one."""
 
 OVERLAP_S = 0.25
 """Time for which a replaced link stays open, so that the peer too has finished its handshake."""
@@ -73,27 +77,46 @@ class FaultFollower:
         self._links.open(old.node, neighbours.standing_links().get(old.node, ()))
         if await self._context.driver.wait_until(has_successor, HANDSHAKE_NS / SECOND):
             await trio.sleep(OVERLAP_S)
-            self._links.close(old.link, "rate-changed")
+            self._links.close(old.link, "remeasured")
         self._replacing.remove(old.link)
 
 
 def _is_outdated(link: LinkInfo, links: Libp2pLinks) -> bool:
-    """Return whether the rate of a link has changed from or to a thin one since it opened."""
-    rates_bps = {link.first_rate_bps, links.rate_bps(link.node)}
+    """Return whether a link that is not cut has a new delay, or its rate was or has become thin."""
+    shape = links.shape(link.node)
+    if shape.delay_s == math.inf:
+        return False
+    if abs(shape.delay_s - link.first_shape.delay_s) >= DELAY_CHANGE_S:
+        return True
+    rates_bps = {link.first_shape.rate_bps, shape.rate_bps}
     return len(rates_bps) > 1 and any(rate is not None and rate < THIN_BPS for rate in rates_bps)
 
 
-async def wait_until_replaced(context: DaemonContext, links: Libp2pLinks) -> None:
-    """Wait until the daemon's outdated links are replaced, for at most the time of a handshake.
+def _is_being_measured(neighbour: Neighbour, shape: EmulatedShape, now: Instant) -> bool:
+    """Return whether a new link is in its handshake, or is taken for over twice its rate."""
+    if shape.delay_s == math.inf or now >= neighbour.opened_at + HANDSHAKE_NS:
+        return False
+    assumed_bps = neighbour.thin_bps or THIN_BPS
+    return not neighbour.ready or assumed_bps > 2 * (shape.rate_bps or math.inf)
 
-    A transfer that began earlier would have to retransmit what it had queued on the old link.
+
+async def wait_until_measured(context: DaemonContext, links: Libp2pLinks) -> None:
+    """Wait until the node has measured its changed links, for at most the time of a handshake.
+
+    A transfer that began earlier would send much of its data twice.
     """
 
-    def is_replaced() -> bool:
-        standing = {each.link for each in context.node.neighbours.view() if each.standing}
-        return not any(_is_outdated(each, links) for each in links.peers() if each.link in standing)
+    def is_measured() -> bool:
+        standing = {each.link: each for each in context.node.neighbours.view() if each.standing}
+        now = context.clock.now()
+        return not any(
+            _is_outdated(link, links)
+            or _is_being_measured(standing[link.link], links.shape(link.node), now)
+            for link in links.peers()
+            if link.link in standing
+        )
 
-    await context.driver.wait_until(is_replaced, HANDSHAKE_NS / SECOND)
+    await context.driver.wait_until(is_measured, HANDSHAKE_NS / SECOND)
 
 
 def fault_problems(context: DaemonContext) -> Iterator[Problem]:

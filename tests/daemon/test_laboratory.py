@@ -135,7 +135,7 @@ async def test_a_slowed_link_is_measured_anew_without_losing_the_peer(
 
             async def slow() -> None:
                 await b.api.faults.set_fault(request)
-                assert [link.first_rate_bps for link in b.links.peers()] == [2e5]
+                assert [link.first_shape for link in b.links.peers()] == [(0.03, 2e5)]
 
             def is_measured() -> bool:
                 assert a.node.neighbours.ready_link(b.context.me) is not None
@@ -147,6 +147,13 @@ async def test_a_slowed_link_is_measured_anew_without_losing_the_peer(
         assert ping.measured_rtt_ms is not None and ping.measured_rtt_ms >= 60
         await a.api.faults.set_fault(FaultRequest(["a", "b"], failed=False))
         await until(lambda: not a.node.router.thin_links)
+
+
+@pytest.mark.long
+async def test_the_node_knows_a_new_delay_when_the_request_returns(tmp_path: Path) -> None:
+    async with local_pair(tmp_path) as (_, a, _):
+        await a.api.faults.set_fault(FaultRequest(["a", "b"], delay_ms=100))
+        assert a.node.neighbours.view()[-1].delay_ns >= SECOND // 10
 
 
 @pytest.mark.long

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.daemon.api.schema.faults import FaultList, FaultRequest, FaultRow
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.link_faults import end_names, wait_until_replaced
+from meshd.daemon.link_faults import end_names, wait_until_measured
 from meshd.host.adapters.laboratory_folder import InjectedFault
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.orbits.sky.timescale import format_time
@@ -30,7 +30,7 @@ class FaultsApi:
         laboratory.refresh()
         if laboratory.read_error is not None:
             raise laboratory.read_error
-        await wait_until_replaced(self._context, self._links)
+        await wait_until_measured(self._context, self._links)
         rows = [
             FaultRow(
                 nodes=end_names(self._context, fault),
@@ -71,7 +71,7 @@ class FaultsApi:
         else:
             self._check_restorable(ends)
             await laboratory.update(lambda state: state.healed(ends))
-        await wait_until_replaced(self._context, self._links)
+        await wait_until_measured(self._context, self._links)
         return request
 
     def _find(self, text: str) -> NodeId:

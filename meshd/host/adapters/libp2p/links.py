@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 from libp2p.abc import IHost, INetStream, ITransport
@@ -64,6 +64,13 @@ CUT_POLL_S = 0.1
 """Interval at which a dial across a cut link is retried, as TCP retransmits its SYN."""
 
 
+class EmulatedShape(NamedTuple):
+    """The delay and the sending rate that a `LinkShaper` gives one link at one instant."""
+
+    delay_s: float = 0.0
+    rate_bps: float | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class LinkShaper:
     """The functions that give each link an artificial delay and rate, which may change any time."""
@@ -113,8 +120,8 @@ class LinkInfo:
     frames_out: int
     bytes_in: int
     bytes_out: int
-    first_rate_bps: float | None = None
-    """The emulated sending rate with which the link opened, or None if it had no limit."""
+    first_shape: EmulatedShape = field(default_factory=EmulatedShape)
+    """The emulated delay and rate with which the link opened."""
 
 
 @dataclass(slots=True, eq=False)
@@ -131,7 +138,7 @@ class _Link:
     stream: LinkStream
     gracefully: bool
     closed: trio.Event
-    first_rate_bps: float | None
+    first_shape: EmulatedShape
 
     def info(self) -> LinkInfo:
         """Return a snapshot of the link and its traffic."""
@@ -144,7 +151,7 @@ class _Link:
             self.address,
             self.since,
             *traffic,
-            self.first_rate_bps,
+            self.first_shape,
         )
 
 
@@ -243,9 +250,11 @@ class Libp2pLinks:
         """Return a snapshot of every open link, oldest first."""
         return tuple(entry.info() for entry in self._links.values())
 
-    def rate_bps(self, node: NodeId) -> float | None:
-        """Return the current emulated data rate towards a node, or None if it has no limit."""
-        return self._shaper.rate_bps(node) if self._shaper else None
+    def shape(self, node: NodeId) -> EmulatedShape:
+        """Return the current emulated delay and rate of the links to a node."""
+        if self._shaper is None:
+            return EmulatedShape()
+        return EmulatedShape(self._shaper.delay_s(node), self._shaper.rate_bps(node))
 
     def _delay_s(self, node: NodeId) -> float:
         light_s = self._emulate(node) if self._emulate else 0.0
@@ -518,13 +527,13 @@ class Libp2pLinks:
             partial(self._delay_s, node) if self._emulate or self._shaper else None,
             self._room,
             self._is_full,
-            partial(self.rate_bps, node) if self._shaper else None,
+            partial(self._shaper.rate_bps, node) if self._shaper else None,
         )
         closed = trio.Event()
         since = self._now()
-        rate_bps = self.rate_bps(node)
+        shape = self.shape(node)
         entry = _Link(
-            link, node, dialled, address, since, connection, raw, stream, False, closed, rate_bps
+            link, node, dialled, address, since, connection, raw, stream, False, closed, shape
         )
         self._uses.begin(connection)
         self._links[link] = entry
