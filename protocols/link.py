@@ -29,6 +29,9 @@ INSTANCE_FEATURE = "instance"
 REDIAL_FEATURE = "redial"
 """The mark of a hello that reopens a stored standing link, as opposed to requesting a new one."""
 
+SEED_FEATURE = "seed"
+"""The mark of a hello to a bootstrap node, which the sender dials whenever it has no link."""
+
 
 class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """The handshake message, which both ends send as the first frame on a new link.

@@ -9,6 +9,8 @@ import trio
 
 from meshd.cli.doctor import _links
 from meshd.client import AsyncMesh, Mesh, MeshError
+from meshd.core import BootstrapAddressChanged
+from meshd.host.adapters.address import validate_address
 from tests.daemon.conftest import DaemonGroup, until
 
 pytestmark = pytest.mark.long
@@ -53,7 +55,10 @@ async def test_either_end_reports_a_lost_link_until_it_is_removed(
     client = AsyncMesh(survivor.home)
     (finding,) = _links(await client.status())
     assert f"the link to {victim} has been down since 2" in str(finding)
-    assert (await client.disconnect(victim))["was_wanted"]
+    was_dialled = bool(list(survivor.node.neighbours.callers))
+    answer = await client.disconnect(victim)
+    assert answer["was_wanted"]
+    assert ("if it bootstraps from here" in str(answer["warning"])) == was_dialled
     assert (await client.status())["links_down"] == []
 
 
@@ -73,3 +78,18 @@ async def test_a_cancelled_follower_of_events_frees_its_place(group: DaemonGroup
         await until(lambda: subscribers() > before)
         nursery.cancel_scope.cancel()
     await until(lambda: subscribers() == before)
+
+
+@pytest.mark.extended
+async def test_a_seed_warns_that_a_disconnected_node_returns_and_it_does(
+    group: DaemonGroup,
+) -> None:
+    group.fleet.shared = replace(group.shared, standalone=True)
+    a = await group.up("a")
+    seed = await group.up("seed")
+    a.driver.post(BootstrapAddressChanged(*validate_address(seed.addresses[0])))
+    await until(lambda: seed.api.nodes.status().members == 2)
+    answer = await AsyncMesh(seed.home).disconnect("a")
+    assert "a bootstraps from here, and will dial again" in answer["warning"]
+    assert f"meshd bootstrap rm {seed.identity.node_id}" in answer["warning"]
+    await until(lambda: seed.node.neighbours.ready_link(a.identity.node_id) is not None)

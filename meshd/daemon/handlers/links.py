@@ -34,6 +34,7 @@ from meshd.routing.router import Prediction
 from protocols.abilities import LINK_REMOVAL
 from protocols.errors import InputError, MeshError
 from protocols.forward import CONGESTED, PacketIds, addressed_site
+from protocols.link import SEED_FEATURE
 from protocols.packet_labels import PacketLabel
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
@@ -185,6 +186,12 @@ class LinksApi:
                 f"{name} is a bootstrap node, which may be dialled again while no link is up; "
                 f"remove it with: meshd bootstrap rm {node}"
             )
+        links = [link for link in self._node.neighbours.view() if link.node == node and link.ready]
+        advice = f"run this there: meshd bootstrap rm {self._me}"
+        if any(SEED_FEATURE in link.features for link in links):
+            return f"{name} bootstraps from here, and will dial again if it has no link; {advice}"
+        if not links and node in self._node.neighbours.callers:
+            return f"{name} is not linked; if it bootstraps from here, it dials again, so {advice}"
         return None
 
     # --- round trips ----------------------------------------------------------------------------

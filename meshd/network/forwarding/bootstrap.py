@@ -72,6 +72,7 @@ class Bootstrap:
         self._neighbours = neighbours
         self._router = neighbours.router
         self._seeds = Seeds(configured)
+        neighbours.seeds = self._seeds
         self._gaps = PlannedGaps(neighbours.me, neighbours.router)
         self._former: dict[NodeId, tuple[str, ...]] = {}
         """Last known addresses of each node that was a neighbour before the restart."""
@@ -288,7 +289,9 @@ class Bootstrap:
             return []
         turn = self._turns.get(node, 0)
         self._turns[node] = turn + 1
-        if turn and len(addresses) == 1 and node in self._requested:
+        # A `disconnect` at either end cancels the request, which must then be made again.
+        is_pending = node in self._requested and self._neighbours.wants_standing_link(node)
+        if turn and len(addresses) == 1 and is_pending:
             return []
         self._requested[node] = None
         index = turn % len(addresses)

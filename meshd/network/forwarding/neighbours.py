@@ -9,6 +9,8 @@ existing ones. The link of a pass is also required for a while before and after 
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from msgspec.structs import replace
 
 import protocols
@@ -138,6 +140,8 @@ class Neighbours(DeadlineReporter):
         self.callers = Callers(router.pace)
         self.removed = RemovedLinks()
         self.failed = LinkFailures()
+        self.seeds: Container[NodeId] = ()
+        """The configured bootstrap nodes, which `Bootstrap` provides."""
         self._required: dict[NodeId, tuple[str, ...]] = {}
         """The nodes to which a link is currently needed, with the addresses to dial."""
         self._open_sites: frozenset[int] = frozenset()
@@ -351,7 +355,7 @@ class Neighbours(DeadlineReporter):
             standing=link.standing,
             sent_at=now,
             certificate=self._trust.policy.certificate,
-            features=self._wanted.features(link.node) if self._instance else FEATURES,
+            features=self._wanted.features(link.node, self.seeds) if self._instance else FEATURES,
         )
         return protocols.LINK.encode(self.skies.answer(hello, theirs, now) if theirs else hello)
 

@@ -35,6 +35,9 @@ class Seeds:
     def __bool__(self) -> bool:
         return bool(self._settings or self._stored)
 
+    def __contains__(self, node: object) -> bool:
+        return node in self.addresses()
+
     def addresses(self) -> dict[NodeId, tuple[str, ...]]:
         """Return the addresses of each seed, sorted by node id, with stored addresses first."""
         found = dict(self._stored)

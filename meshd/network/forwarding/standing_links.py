@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from meshd.core import Effect, Persist
 from meshd.core.rows import RowKind, RowPolicy
-from protocols.link import FEATURES, INSTANCE_FEATURE, REDIAL_FEATURE
+from protocols.link import FEATURES, INSTANCE_FEATURE, REDIAL_FEATURE, SEED_FEATURE
 from protocols.types import NodeId
 
 STANDING_ROW = RowKind("standing/", bytes.decode, RowPolicy.DATA)
@@ -45,11 +45,14 @@ class StandingLinks:
     def is_persistent(self, node: NodeId) -> bool:
         return node in self._persistent
 
-    def features(self, node: NodeId) -> tuple[str, ...]:
-        """Return the features in a daemon's hello to `node`, which say whether it is a redial."""
+    def features(self, node: NodeId, seeds: Container[NodeId]) -> tuple[str, ...]:
+        """Return the features in a daemon's hello to `node`, which mark a redial and a seed."""
+        features = [*FEATURES, INSTANCE_FEATURE]
         if node in self._persistent and node not in self.new:
-            return (*FEATURES, INSTANCE_FEATURE, REDIAL_FEATURE)
-        return (*FEATURES, INSTANCE_FEATURE)
+            features.append(REDIAL_FEATURE)
+        if node in seeds:
+            features.append(SEED_FEATURE)
+        return tuple(features)
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Load the persistent standing links from the rows stored before a restart."""

@@ -17,12 +17,14 @@ from meshd.core import (
     StandingLinkRequested,
     Started,
     StatementAccepted,
+    TimerFired,
 )
+from meshd.network.forwarding.bootstrap import Bootstrap
 from meshd.network.forwarding.ended_links import ENDED_MAX, LinkFailures, RemovedLinks
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.plan_router import PlanRouter
 from protocols.features import V7
-from protocols.link import Instance
+from protocols.link import SEED_FEATURE, Instance
 from protocols.record import Presence
 from protocols.types import LinkId, NodeId
 from tests.core.trust.trust_policies import open_trust
@@ -144,3 +146,22 @@ def test_the_oldest_of_too_many_ended_links_is_forgotten() -> None:
     assert effects[0] == Persist("disconnected/0", None)
     assert ["0" in removed, "0" in failed] == [False, False]
     assert ["1" in removed, "1" in failed] == [True, True]
+
+
+@pytest.mark.parametrize("addresses", [["/x"], ["/x", "/y"]])
+@pytest.mark.parametrize("end", [A, B])
+def test_a_lone_node_returns_to_its_seed_as_its_hello_announces(
+    end: NodeId, addresses: list[str]
+) -> None:
+    pair = Pair()
+    assert SEED_FEATURE not in pair.ends[B].view()[0].features
+    bootstrap = Bootstrap(pair.ends[A], tuple((B, address) for address in addresses))
+    bootstrap.handle(Started(()), T0)
+    for _ in range(2):
+        pair.disconnect(end)
+        (request,) = bootstrap.handle(TimerFired(), bootstrap.next_deadline() or T0)
+        assert isinstance(request, StandingLinkRequested)
+        pair.run((A, request))
+        pair.dial(A)
+        assert pair.is_linked()
+        assert SEED_FEATURE in pair.ends[B].view()[0].features
