@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Any, TypeAlias
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -18,6 +18,9 @@ MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
+
+_SETTING_OF_KEY = {"memory_mb": "memory", "speed": "compute_speed", "labels": "label"}
+"""The daemon's setting for each key of `Hardware` whose name differs from it."""
 
 
 class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,3 +58,12 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     results_max_mb: Mebibytes | UnsetType = UNSET
     labels: Labels | UnsetType = UNSET
     """The labels by which a job or a service can select these nodes."""
+
+
+def daemon_settings(hardware: Hardware) -> dict[str, Any]:
+    """Return the values that a table sets, under the names of a daemon's settings."""
+    return {
+        _SETTING_OF_KEY.get(key, key): value
+        for key, value in msgspec.structs.asdict(hardware).items()
+        if key != "nodes" and value is not UNSET
+    }

@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
 from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, KeyFault, dotted
-from meshd.base.mesh_tables import Cable, Hardware
+from meshd.base.mesh_tables import Cable, Hardware, daemon_settings
 from meshd.base.names import fold, matching_nodes, nearest, not_found
 from meshd.base.units import parse_duration
 from meshd.host.adapters.laboratory_folder import check_shape
@@ -34,9 +34,6 @@ LINKS = 4
 
 TopologyName: TypeAlias = Literal["line", "ring", "star", "grid", "full"]
 """The topologies that `meshd local up --topology` offers."""
-
-_SETTING_OF_KEY = {"memory_mb": "memory", "speed": "compute_speed", "labels": "label"}
-"""The daemon's setting for each key of `Hardware` whose name differs from it."""
 
 _NODE_KEYS = [key for key in Hardware.__struct_fields__ if key not in ("nodes", "labels")]
 """The keys of a scenario's `[node]` table on which a local mesh acts."""
@@ -206,9 +203,9 @@ def _settings(tables: _Tables, faults: list[KeyFault]) -> dict[str, dict[str, An
     settings: dict[str, dict[str, Any]] = {name: {} for name in tables.members}
     hardware = {f"hardware[{index}]": table for index, table in enumerate(tables.hardware)}
     for where, table in {"node": tables.node, **hardware}.items():
-        keys = msgspec.json.decode(msgspec.json.encode(table))  # A stored layout has lists too.
-        nodes = keys.pop("nodes")
-        given = {_SETTING_OF_KEY.get(key, key): value for key, value in keys.items()}
+        # A stored layout has lists in place of tuples, and must compare equal to this one.
+        given = msgspec.json.decode(msgspec.json.encode(daemon_settings(table)))
+        nodes = table.nodes
         with _collect(faults, where):
             check_settings(given)
         with _collect(faults, where, "nodes"):

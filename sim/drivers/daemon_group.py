@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 import msgspec
 import trio
+from msgspec import UNSET
 
+from meshd.base.mesh_tables import Hardware, daemon_settings
 from meshd.core import (
     BlobStored,
     LetterArrived,
@@ -74,7 +76,7 @@ from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
 from sim.scenario.craft import craft_of
-from sim.scenario.hardware import Storage, computers_of
+from sim.scenario.hardware import Computer, computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_file, stored_job
@@ -184,13 +186,9 @@ class LocalDaemonGroup:
             name=name,
             satellite=site if satellite else "",
             city="" if satellite else site,
-            slots=computer.slots,
-            label=computer.labels,
-            memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
-            compute_speed=computer.work_policy().speed,
             craft="none" if craft is None else craft.name,
             allow_command=self._environment.options.allow_commands,
-            **_storage_settings(computer.storage),
+            **daemon_settings(_hardware_of(name, computer)),
         )
         if isinstance(self._environment, RealEnvironment):
             # Loopback works at all times, but this driver's true passes are those of the plan.
@@ -383,13 +381,21 @@ def _held_by(daemon: Daemon) -> tuple[PacketId, ...]:
     return (*packets_held_by(daemon.node), *(offer.packet for offer in offers))
 
 
-def _storage_settings(storage: Storage) -> dict[str, Any]:
-    """Return the settings of a daemon for the limits that a scenario gives its storage."""
-    settings: dict[str, Any] = {"blobs_max_mb": storage.blobs_max_bytes >> 20 or None}
-    for kind, kept in (("files", storage.file_retention), ("results", storage.result_retention)):
-        settings[f"{kind}_max_age"] = f"{kept.age_ns / SECOND:f}s" if kept.age_ns else ""
-        settings[f"{kind}_max_mb"] = kept.size_bytes >> 20 or None
-    return settings
+def _hardware_of(name: str, computer: Computer) -> Hardware:
+    """Return the one table that gives a daemon the computer of a scenario's node."""
+    blobs_max_bytes, files, results = computer.storage
+    return Hardware(
+        nodes=name,
+        slots=computer.slots,
+        memory_mb=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
+        speed=computer.work_policy().speed,
+        blobs_max_mb=blobs_max_bytes >> 20 or UNSET,
+        files_max_age=f"{files.age_ns / SECOND:f}s" if files.age_ns else UNSET,
+        files_max_mb=files.size_bytes >> 20 or UNSET,
+        results_max_age=f"{results.age_ns / SECOND:f}s" if results.age_ns else UNSET,
+        results_max_mb=results.size_bytes >> 20 or UNSET,
+        labels=computer.labels,
+    )
 
 
 def _store(daemon: Daemon, data: Content) -> Cid:
