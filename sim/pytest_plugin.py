@@ -1,6 +1,6 @@
 """A pytest plugin with the fixtures `make_mesh`, for meshes, and `sim_clock`, for simulated time.
 
-Install pytest and pytest-trio beside meshd. Put this line into `conftest.py`:
+Install pytest 8 or later and pytest-trio beside meshd. Put this line into `conftest.py`:
 
     pytest_plugins = ["sim.pytest_plugin"]
 
@@ -71,10 +71,14 @@ class MeshFactory:
             scenario: A dictionary, a path or the name of a bundled scenario.
             seed: The random seed; by default that of `--mesh-seed`.
             **options: Other arguments of `Simulation`, such as `allow_commands`. A `driver` takes
-                the place of `--mesh-driver`.
+                the place of `--mesh-driver`. Without one, the options of real daemons apply only
+                under `--mesh-driver real`, so that the same test also runs on simulated nodes.
         """
         from sim.simulation import Simulation  # Suites without meshes need not wait for this.
 
+        if "driver" not in options and self.driver == "heap":
+            for key in ("allow_commands", "logs", "processes", "speed"):
+                options.pop(key, None)
         if options.setdefault("driver", self.driver) == "real":
             options.setdefault("logs", self._folder / str(len(self._meshes) + 1))
         mesh = Simulation(scenario, self._seed if seed is None else seed, **options)

@@ -74,7 +74,8 @@ class Simulation(BlockingMesh):
             between calls too, and which have no trace. The remaining arguments need `real`.
         allow_commands: Let the daemons run the commands and functions that a `client` submits.
             Other users of this machine can then run programs as you, over loopback.
-        logs: A folder in which each daemon appends to `NAME.log`. By default it is temporary.
+        logs: A folder in which each daemon appends to `NAME.log`. By default it is temporary,
+            and `close` removes it even after an error.
         processes: Number of processes over which the daemons are distributed.
         speed: Seconds of mission time for each real second, at most 10.
 
@@ -100,6 +101,7 @@ class Simulation(BlockingMesh):
         """The folder with the home of each real daemon, which `close` removes."""
         self.logs = None if logs is None else Path(logs).expanduser().absolute()
         """The folder with the log of each real daemon, which `save` copies."""
+        self._has_temporary_logs = driver == "real" and logs is None
         options = RealTimeOptions(processes, speed, allow_commands, self.logs)
         _check_driver(driver, options)
         seed = _checked_seed(seed)
@@ -161,6 +163,12 @@ class Simulation(BlockingMesh):
 
         run.script.trouble = "it has used `client`"
         return Mesh(self.homes / home_name(name))
+
+    def __exit__(self, *error: object) -> None:
+        """Close the mesh, and add to an exception how to keep the logs that this removes."""
+        if self._has_temporary_logs and isinstance(error[1], Exception):
+            error[1].add_note("To keep the daemons' logs, pass logs=FOLDER to Simulation.")
+        super().__exit__(*error)
 
     def __repr__(self) -> str:
         if self._open is None:

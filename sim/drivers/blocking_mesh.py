@@ -166,4 +166,4 @@ class BlockingMesh:
         self.close()
         for claim in () if has_verdict or any(error) else self.failed_claims:
             message = f"a claim is false with seed {self.seed}: {claim}"
-            warnings.warn(message, RuntimeWarning, stacklevel=2)
+            warnings.warn(message, RuntimeWarning, stacklevel=3)  # Skip `Simulation.__exit__`.

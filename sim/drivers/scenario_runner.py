@@ -15,6 +15,7 @@ from meshd.orbits.sky import parse_duration
 from protocols.types import MILLISECOND, Instant, PacketId
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
+from sim.faults.impairments import DisturbedTargets
 from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.contacts import contacts_until
@@ -93,6 +94,7 @@ class ScenarioRunner:
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
+        self._disturbed = DisturbedTargets(self.warn)
         mesh.recorder.on_warning = self.warn
         if isinstance(mesh, NodeMesh):
             mesh.world.jobs.sky_at = lambda at: self.setting.sky_at(at)
@@ -184,6 +186,7 @@ class ScenarioRunner:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         nodes: NodeSelector = affected_nodes(action)
         name = await self.mesh.act(action) if nodes or not hasattr(action, "nodes") else ""
+        self._disturbed.on_action(action)
         if isinstance(action, PublishSky):
             self._follow_sky()
         if isinstance(action, Submit) and action.workflow:

@@ -277,7 +277,9 @@ def _check_parts(scenario: Scenario) -> None:
 
 def _check_instant(scenario: Scenario, text: str, where: str) -> None:
     if parse_duration(text) > scenario.duration_ns:
-        raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
+        raise ScenarioError(
+            f"{text} is after the end, {scenario.duration}: raise `duration`", where
+        )
 
 
 def _check_hardware(scenario: Scenario) -> None:
@@ -351,7 +353,8 @@ def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
     """
     recovers_at = parse_duration(liveness.at)
     if recovers_at + parse_duration(liveness.within) > scenario.duration_ns:
-        raise ScenarioError(f"at + within is after the end, {scenario.duration}", "liveness")
+        message = f"at + within is after the end, {scenario.duration}: raise `duration`"
+        raise ScenarioError(message, "liveness")
     if liveness.overtime:
         if recovers_at + parse_duration(liveness.within) < scenario.duration_ns:
             message = "overtime begins at the end of the run: set duration to at + within"

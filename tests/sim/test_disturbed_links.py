@@ -105,9 +105,29 @@ def test_a_script_is_warned_of_a_link_that_does_not_exist() -> None:
         (SLOW | {"between": ["a", "*"]}, "two names"),
         (SLOW | {"rate": 0.5}, "not both"),
         (SLOW | {"rate_bps": 0}, ">= 1"),
+        *(({"do": "disturb", "nodes": "a", "rate": x}, "mean rate_bps") for x in ("1Mb/s", 1e6)),
         ({"do": "calm"}, "a link in `between`"),
     ],
 )
 def test_an_ambiguous_fault_is_refused(action: dict[str, Any], says: str) -> None:
     with pytest.raises(ScenarioError, match=says):
         action_from_mapping(action)
+
+
+@pytest.mark.parametrize(
+    ("disturbed", "calmed", "advice"),
+    [
+        ({"between": ["b", "a"]}, {"nodes": "*"}, ["between=['a', 'b']"]),
+        ({"nodes": "a"}, {"between": ["a", "b"]}, ["nodes=['a']"]),
+        ({"between": ["b", "a"]}, {"between": ["a", "b"]}, []),
+        ({"between": ["a", "c"]}, {"between": ["a", "b"]}, []),
+        ({"nodes": "a"}, {"nodes": "*"}, []),
+    ],
+)
+def test_a_calm_of_the_wrong_kind_warns(
+    disturbed: dict[str, Any], calmed: dict[str, Any], advice: list[str]
+) -> None:
+    with Simulation(FORK) as mesh:
+        mesh.do("disturb", delay="1s", **disturbed)
+        mesh.do("calm", **calmed)
+        assert [each.partition("`disturb`, ")[2] for each in mesh.warnings] == advice

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from sim import Simulation
 from sim.experiment import open_scenario
 from sim.report.plotting import svg_of
 from sim.report.run_report import plot_named, run_plots
@@ -108,3 +109,8 @@ def test_early_faults_and_unusual_names_are_drawn_without_a_warning(
     run = simulate(text.replace('"a"', f'"{name}"'), tmp_path)
     found = plot_named(run_plots(run.outcome, run.chart), plot)
     assert "mend" not in svg_of(found.paint, found.name, found.size)
+
+
+def test_an_action_after_the_default_end_names_the_key_to_set() -> None:
+    with pytest.raises(ScenarioError, match="after the end, 60s: raise `duration`"):
+        Simulation({"members": ["a", "b"], "timeline": [{"do": "heal", "at": "2m"}]})

@@ -27,7 +27,8 @@ import psutil, pytest, trio
 @pytest.fixture
 def mesh(make_mesh):
     cables = [{"between": ["a", "b"]}]
-    mesh = make_mesh({"members": ["a", "b"], "cables": cables, "duration": "5m"})
+    scenario = {"members": ["a", "b"], "cables": cables, "duration": "5m"}
+    mesh = make_mesh(scenario, processes=1)
     with open("pids", "a") as pids, open("homes", "a") as homes:
         print(*(each.pid for each in psutil.Process().children(recursive=True)), file=pids)
         print(mesh.homes, file=homes)
@@ -106,3 +107,10 @@ def test_one_file_has_the_same_verdicts_under_both_drivers(tmp_path: Path, drive
     pids = set(map(int, (tmp_path / "pids").read_text().split()))
     left = [each for each in psutil.process_iter(["status"]) if each.pid in pids]
     assert all(each.info["status"] == psutil.STATUS_ZOMBIE for each in left)
+
+
+def test_the_options_of_real_daemons_do_not_skip_a_simulated_test(tmp_path: Path):
+    make_mesh = sim.pytest_plugin.MeshFactory("heap", 1, tmp_path)
+    options = {"allow_commands": True, "logs": tmp_path, "processes": 1, "speed": 5}
+    with make_mesh({"members": ["a", "b"]}, **options) as mesh:
+        assert mesh.driver == "heap"

@@ -118,7 +118,10 @@ def _table_faults(
     misspelt: list[str] = []
     for key, value in data.items():
         if key in fields:
-            yield from _faults(value, fields[key].type, (*place, key), around, strict)
+            meant = _synonyms(key, absent, {})
+            for fault in _faults(value, fields[key].type, (*place, key), around, strict):
+                hint = f"; or did you mean {meant[0]}?" if meant else ""
+                yield KeyFault(fault.place, fault.message + hint, fault.code)
         elif key != tag:
             hint = _hint(str(key), value, around)
             yield KeyFault((*place, key), f"unknown key {dotted((*place, key))!r}{hint}")

@@ -81,7 +81,7 @@ class NodeAction(RegionalAction, frozen=True, kw_only=True):
     """Base class of the actions that apply to selected nodes."""
 
     nodes: NodeSelector = ""
-    """The nodes to which the action applies, unless `over` or `between` selects them."""
+    """The names or patterns of the nodes to which the action applies."""
 
 
 class TemporaryNodeAction(NodeAction, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from meshd.base.mesh_tables import LinkRate
 from sim.scenario.actions.base import (
     Fraction,
     NodeAction,
@@ -143,10 +144,10 @@ class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
     replay: Fraction = 0.0
     """Fraction of frames that are followed by a replay of an old frame."""
     delay: str = "0ms"
-    """Extra one-way delay of each frame, added to the link's propagation delay."""
+    """One-way delay that is added to the link's own, which `meshd local slow` replaces."""
     rate: Fraction = 1.0
     """Fraction of the link's bandwidth that remains available."""
-    rate_bps: Annotated[float, Meta(ge=1, le=1e15)] | UnsetType = UNSET
+    rate_bps: LinkRate | UnsetType = UNSET
     """Maximum data rate of each direction in bits per second, instead of the fraction `rate`."""
     outbox_bytes: Annotated[int, Meta(ge=0)] = 0
     """Capacity of a link's send buffer in bytes; 0 keeps the default capacity."""

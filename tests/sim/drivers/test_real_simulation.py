@@ -212,3 +212,10 @@ def test_a_false_claim_warns_unless_its_verdict_was_asked_for():
     with warnings.catch_warnings(action="error"), Simulation(PAIR) as mesh:
         mesh.claim(False, "it rains")
         assert not mesh.finish().met
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_an_exception_says_how_to_keep_the_logs(leaves_nothing):
+    with pytest.raises(KeyError, match="logs=FOLDER"), Simulation(PAIR, driver="real", processes=1):
+        raise KeyError("mine")
