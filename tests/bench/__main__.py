@@ -24,6 +24,7 @@ from tests.bench import (
     kernel,
     learned_speeds,
     load,
+    local_links,
     local_start,
     million,
     model_shapes,
@@ -107,6 +108,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "releases": releases.show,
     "quiet-releases": quiet.compare,
     "wide-releases": wide.compare,
+    "local-links": local_links.compare,
     "local-releases": local_start.compare,
 }
 """Subjects that look for regressions since the latest release.

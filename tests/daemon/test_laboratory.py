@@ -169,6 +169,7 @@ async def test_a_request_that_would_have_no_effect_or_is_not_the_owners_is_refus
             (guest, FaultRequest(["a", "guest"], failed=False), "injected at a, end it there"),
             (a, FaultRequest(["a", "guest"], delay_ms=5), "both of its ends"),
             (a, FaultRequest(["a"], failed=False), "one of a and guest; end that"),
+            (a, FaultRequest(["b", "guest"]), "no link joins b and guest"),
             (a, FaultRequest(["a", "a"], delay_ms=5), "two different nodes"),
             (a, FaultRequest(["a", "b"], failed=False, rate_bps=1e6), '"failed": true'),
         ):

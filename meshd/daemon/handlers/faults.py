@@ -8,7 +8,7 @@ from meshd.daemon.link_faults import end_names, wait_until_measured
 from meshd.host.adapters.laboratory_folder import InjectedFault
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.orbits.sky.timescale import format_time
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, NodeId
 
 
@@ -47,7 +47,7 @@ class FaultsApi:
         """Cut, slow or restore the link between two nodes, or cut or restore one node.
 
         Raises:
-            NotFound: "unknown-node" if a node is unknown.
+            NotFound: "unknown-node" if a node is unknown, or "no-such-link" in a local mesh.
             InputError: "bad-request" or "bad-link-shape" if a delay or a rate cannot apply.
             MeshError: "no-laboratory" if this daemon cannot inject or end that fault, or
                 "capability-refused" if the caller does not own the local mesh.
@@ -93,6 +93,22 @@ class FaultsApi:
         if not (fault.cut or all(inside)):
             message = "to slow a link, start both of its ends with `meshd local up` or `meshd demo`"
             raise MeshError("no-laboratory", message)
+        if self._laboratory.folder and len(fault.ends) == 2 and not self._has_link(*fault.ends):
+            names = " and ".join(end_names(self._context, fault))
+            message = f"no link joins {names}; list the links with: meshd local ls"
+            raise NotFound("no-such-link", message)
+
+    def _has_link(self, a: NodeId, b: NodeId) -> bool:
+        """Return whether two nodes have a cable, a fault, or a link that a user has added."""
+        state = self._laboratory.state
+        me = self._context.me
+        pairs = [{me, link.node} for link in self._links.peers()]
+        pairs += [set(cable.ends) for cable in state.cables]
+        if {a, b} in pairs or state.fault_at((a, b)):
+            return True
+        router = self._context.node.router
+        vertex = router.node_index.vertex
+        return vertex.get(b) in dict(router.overlay.standing.get(vertex.get(a, -1), ()))
 
     def _check_restorable(self, ends: tuple[NodeId, ...]) -> None:
         """Refuse to end a fault that does not exist, if another fault or daemon may be meant."""
