@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.network import retries
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
@@ -245,6 +246,20 @@ def test_a_start_that_is_not_committed_yet_survives_a_fault(fault):
     if fault == "restart":
         world.restart("a")
     assert_took_all(ended(world, second), job)
+
+
+@pytest.mark.parametrize("code", ["predecessor-cancelled", "no-outputs"])
+def test_followers_on_their_predecessors_node_are_not_rate_limited(monkeypatch, code):
+    monkeypatch.setattr(retries, "DUE_PER_SECOND_MAX", 1)
+    monkeypatch.setattr(predecessors, "REVIEWS_AT_ONCE", 2)
+    world = mesh()
+    job = first(world, estimate_s=1, guardians=1)
+    followers = [follow(world, job, "*.png", guardians=1) for _ in range(5)]
+    if code == "predecessor-cancelled":
+        world.inject(world.host("a"), JobCancelled(job))
+    rows = [ended(world, each).row for each in followers]
+    assert {row.code for row in rows} == {code}
+    assert max(row.ended_at for row in rows) - world.job(job).row.ended_at < SECOND // 10
 
 
 def test_too_many_outputs_fail_the_job(monkeypatch):

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
+from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
 from meshd.core import (
     BlobFailed,
@@ -58,7 +59,7 @@ from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.source_names import held_label, output_source_name, source_name
 from meshd.scheduler.jobs.states import Following, JobStatus, JobView, Phase
-from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.jobs.timing import FETCH_NS, earliest
 from protocols import abilities
 from protocols.bounds import SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.codecs import RECOVERY
@@ -66,13 +67,16 @@ from protocols.errors import ProtocolError
 from protocols.files import FILE_NAME_MAX, OUTPUT_FILES_MAX, OutputFile
 from protocols.packet_labels import PacketLabel
 from protocols.recovery import RECOVERY_PORT, ReadRecord, RecordPage, RecoveryMessage
-from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
 POLL_BACKOFF = Backoff(SECOND, 15 * SECOND)
 """Delay before a question about a predecessor, or a failed fetch of its listings, is repeated."""
 
 POLLED_MAX = 16
 """Maximum number of nodes polled about one predecessor. The least recently named is dropped."""
+
+REVIEWS_AT_ONCE = 64
+"""Number of waiting jobs that one event reviews, so that thousands do not stall their node."""
 
 LISTINGS_AT_ONCE = 128
 """Number of listings that are fetched and read at a time for one job."""
@@ -150,6 +154,9 @@ class Predecessors:
         self.polls: RetryQueue[JobId, RecoveryMessage] = context.retry_queues.new(
             courier, POLL_BACKOFF
         )
+        self._reviews = Timers[JobId]()
+        """The jobs to check against this node's own records, free of the rate limit of polls."""
+        self._next_batch_at: Instant = 0
         self._waits: dict[JobId, _Wait] = {}
         self.watched: dict[JobId, dict[JobId, None]] = {}
         """The waiting jobs that a report on each job concerns: that job, and its followers."""
@@ -160,7 +167,13 @@ class Predecessors:
         return wait.completed.sink if wait and wait.completed else None
 
     def next_deadline(self) -> Instant | None:
-        return self.polls.next_deadline() if self._waits else None
+        if not self._waits:
+            return None
+        return earliest(self._next_review_at(), self.polls.next_deadline())
+
+    def _next_review_at(self) -> Instant | None:
+        at = self._reviews.next_deadline()
+        return None if at is None else max(at, self._next_batch_at)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -176,8 +189,9 @@ class Predecessors:
                 return [each for wait in waits for each in self._on_listing(wait, event, now)]
             case _:
                 assert isinstance(event, TimerFired)
+                effects = self._review_batch(now)
                 due = (self._waits[job] for job in self.polls.due(now))
-                return [each for wait in due for each in self._review(wait, now)]
+                return effects + [each for wait in due for each in self._poll(wait, now)]
 
     def _on_report(self, name: JobId, now: Instant) -> None:
         """Begin or end the wait of a job whose state has changed, and review its followers."""
@@ -191,11 +205,16 @@ class Predecessors:
             for watched in (name, following.attempt):
                 self.watched.setdefault(watched, {})[name] = None
         for follower in self.watched.get(name, ()):
-            self.polls.add(follower, now)
+            self._review_at(follower, now)
+
+    def _review_at(self, job: JobId, at: Instant | None) -> None:
+        """Replace a job's next poll or review with a review at `at`, or with nothing."""
+        self.polls.remove(job)
+        self._reviews.set(job, at)
 
     def _forget(self, name: JobId) -> None:
         if wait := self._waits.pop(name, None):
-            self.polls.remove(name)
+            self._review_at(name, None)
             self._scheduler.holds.release(OwnerKind.LISTING, name)
             for watched in dict.fromkeys((name, wait.following.attempt)):
                 del self.watched[watched][name]
@@ -208,13 +227,27 @@ class Predecessors:
 
     # --- the end of the predecessor -------------------------------------------------------------
 
-    def _review(self, wait: _Wait, now: Instant) -> list[Effect]:
-        """Look for the end of a job's predecessor on this node, or else ask the others for it."""
+    def _review_batch(self, now: Instant) -> list[Effect]:
+        """Review some of the jobs that are due, and queue a poll for those that need one."""
+        effects: list[Effect] = []
+        for _ in range(REVIEWS_AT_ONCE):
+            if (at := self._next_review_at()) is None or at > now:
+                return effects
+            job = self._reviews.pop()
+            if (found := self._review(self._waits[job], now)) is None:
+                self.polls.add(job, now)
+            else:
+                effects += found
+        self._next_batch_at = now + MILLISECOND
+        return effects
+
+    def _review(self, wait: _Wait, now: Instant) -> list[Effect] | None:
+        """Look for the end of a job's predecessor on this node. Return None if only others know."""
         attempt = wait.following.attempt
         if wait.completed:
             return self._read_more(wait, wait.completed)
         if attempt in self._store.stubs.by_name:  # Another node has accepted the follower.
-            self.polls.add(wait.job, now + POLL_BACKOFF.first_ns)
+            self._review_at(wait.job, now + POLL_BACKOFF.first_ns)
             return self._scheduler.archive.load([attempt])
         view = self._scheduler.find(attempt)
         if view and view.row.deadline == wait.following.ends_at:
@@ -223,6 +256,13 @@ class Predecessors:
             if attempt in self._store.running:  # Its end or its handover will be reported.
                 self.polls.remove(wait.job)
                 return []
+        return None
+
+    def _poll(self, wait: _Wait, now: Instant) -> list[Effect]:
+        """Ask other nodes about a job's predecessor, unless this node knows enough by now."""
+        if (effects := self._review(wait, now)) is not None:
+            return effects
+        attempt = wait.following.attempt
         members_of = self._scheduler.replicator.members_of
         wait.add_nodes((*members_of(attempt), *wait.following.nodes, *members_of(wait.job)))
         if self.polls.timeouts(wait.job) > 1:  # The sender of the first pages may be lost.
@@ -289,7 +329,7 @@ class Predecessors:
 
     def _read_more(self, wait: _Wait, view: JobView) -> list[Effect]:
         """Fetch the next listings from the predecessor's sink or, after the last, start the job."""
-        self.polls.remove(wait.job)
+        self._review_at(wait.job, None)
         if wait.is_rebuilding:
             self._rebuild(wait, view)
         if len(wait.files) > SHARDS_MAX:
