@@ -14,6 +14,10 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import ModelledWorkers, expected_outputs
+from sim.scenario.actions import Submit
+from sim.scenario.lineage import Lineage
+from sim.world import submit_job
+from tests.sim import lattice_worlds
 from tests.sim.file_worlds import own
 from tests.sim.sample_worlds import cabled
 from tests.stored_scenarios import violation_in
@@ -224,3 +228,27 @@ def test_the_forecast_names_the_shards_that_would_run_and_why(mesh):
 
 def test_a_wrong_result_is_inherited_only_without_verification():
     assert violation_in("falsified-result-reused") == ""
+
+
+@pytest.mark.extended
+def test_forgotten_makers_in_a_lattice_are_looked_up_and_only_a_dead_ones_shard_runs(monkeypatch):
+    monkeypatch.setattr(reuse, "LOOKUPS_AT_ONCE", 1)
+    code = "S:1200:53:24/1/0"
+    names = lattice_worlds.lattice_and_plan(code)[1].names[:24]
+    world = lattice_worlds.mesh(names, code, keeps_released_blobs=True)
+    near, alive, dead = (names[site] for site in (0, 10, 11))
+    submit = Submit(
+        source=near, sink=near, shards=4, on=[alive, dead], estimate_s=20, publish="p", guardians=1
+    )
+    first = submit_job(world, submit)
+    world.run_for(17 * MINUTE)
+    makers = [row.holder for row in world.job(first).rows]
+    assert set(map(world.name_of, makers)) == {alive, dead}
+    assert not any(maker in world.node(near).router.directory.members for maker in makers)
+    world.kill(dead)
+    second = submit_job(world, submit, lineage=Lineage(0, earlier=first))
+    world.run_for(90 * SECOND)
+    view = world.job(second)
+    assert view.row.status is JobStatus.COMPLETED
+    expected = [world.name_of(maker) == alive for maker in makers]
+    assert [bool(row.reused) for row in view.rows] == expected

@@ -149,7 +149,7 @@ async def plan_reuse(context: DaemonContext, spec: JobSpec, request: SubmitJobRe
     plan.reused = [number for number in range(len(spec.shards)) if number not in reasons]
     plan.remarks += reuse_warnings(context, spec)
     if plan.reused:
-        plan.remarks.append("a reused shard runs after all if its node has evicted a needed output")
+        plan.remarks.append("a reused shard runs after all if a needed output is evicted or lost")
     return plan
 
 

@@ -150,7 +150,8 @@ class JobCoordinator:
         rule = OwnPlacement(placement, rng, context.directory.name_of) if placement else None
         self.holds = context.holds
         self._damage = damage
-        self._leases = Leases(context, loads, self.store, replicator, rule, damage)
+        self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
+        self._leases = Leases(context, loads, self.store, replicator, rule, damage, scout)
         self._grants = self._leases.grants
         self._sink_failover = SinkFailover(
             me, router, self.store, self.deliveries, replicator, is_revoked
@@ -170,7 +171,6 @@ class JobCoordinator:
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
         self._blobs = JobBlobs(me, self.holds, replicator, self._leases.checkpoints)
-        self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
         self._splitter = self.sizer and Splitter(
             me, router, self.store, self._leases, replicator, self.sizer, scout, rng

@@ -121,6 +121,8 @@ class ActiveJob:
     """The start of each run that its holder has reported as taking longer than expected."""
     ready: ReadyRows = field(default_factory=ReadyRows)
     """The waiting rows that may have their inputs, in the order of placement."""
+    lookups_at: Instant | None = None
+    """Time at which the lookups in `reuse` are next checked, or None if there are none."""
     backups_at: Instant | None = None
     """Time at which the overdue runs are next considered for backup copies, or None."""
     copied_bytes: int = 0
@@ -310,6 +312,7 @@ class ActiveJob:
         self.row = row
         self.awaits_acceptance = False
         self.reuse = None
+        self.lookups_at = None
 
     def fail(self, code: str) -> None:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
@@ -426,6 +429,10 @@ class ActiveJob:
         """Record the start of a run that its holder has reported as overdue."""
         if self.shards[number].phase is Phase.HELD:
             self.overdue.setdefault(number, since)
+
+    def review_lookups_at(self, at: Instant | None) -> None:
+        self.lookups_at = at
+        self._stir()
 
     def review_backups_at(self, at: Instant | None) -> None:
         self.backups_at = at
@@ -653,7 +660,8 @@ class ActiveJob:
 
     def next_deadline(self) -> Instant | None:
         lease_at = self.timers.next_deadline()
-        return earliest(self.deadline, lease_at, self.search_at, self.state_until, self.backups_at)
+        reviews = (self.backups_at, self.lookups_at)
+        return earliest(self.deadline, lease_at, self.search_at, self.state_until, *reviews)
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:

@@ -29,6 +29,7 @@ from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.zones.scout import Scout
 from protocols.bounds import SHARDS_MAX
 from protocols.job import (
     STILL_FETCHING,
@@ -61,6 +62,7 @@ class Leases:
         replicator: JobReplicator,
         rule: OwnPlacement | None,
         damage: Damage,
+        scout: Scout,
     ) -> None:
         self._loads = loads
         self._directory = context.directory
@@ -72,7 +74,7 @@ class Leases:
         )
         self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
         self.deliveries = Deliveries(context.router, loads, store, self.grants, checkpoints)
-        self.reuse = Reuse(context.directory, loads.gaps, store, replicator, self.grants)
+        self.reuse = Reuse(context.router, loads.gaps, store, replicator, self.grants, scout)
         self.setbacks = Setbacks(
             context.directory, store, replicator, self.grants, checkpoints, inputs, damage
         )

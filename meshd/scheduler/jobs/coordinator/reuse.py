@@ -4,34 +4,51 @@ Such a shard is set aside, and the CID of its earlier output gives the next stag
 Bazel's "build without the bytes", the output itself is needed only if it is a result, or an input
 of a shard that must run. It is then *recalled*: the node that has it gets an ordinary lease, and
 reports the stored output instead of running the program. If that fails, the shard runs.
+
+In a lattice, a far node's presence expires while its site stays known, so it is looked up first.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import ChainMap
+from itertools import islice
 
 from msgspec.structs import replace
 
 from meshd.core import Effect
 from meshd.routing.directory import Directory
+from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.action_cache import action_cache, may_lack_input_name
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
-from meshd.scheduler.jobs.coordinator.reuse_state import ReuseState
+from meshd.scheduler.jobs.coordinator.reuse_state import MakerLookup, ReuseState
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import CachedRun, JobView, Phase
 from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.zones.scout import Scout
 from protocols import abilities
 from protocols.jobspec import Recall, RunOptions
-from protocols.types import Instant, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
 
 RECALLS_MAX = 256
 """Number of a job's unfinished leases on one node at which further recalls from there wait."""
+
+LOOKUPS_AT_ONCE = 64
+"""Number of far nodes that one job looks up at a time."""
+
+LOOKUP_PINGS = 5
+"""Number of unanswered pings after which the shards whose outputs are on a far node run."""
+
+PING_INTERVAL_NS = 2 * SECOND
+"""Time for which the answer to each of those pings is awaited."""
+
+LOOKUP_POLL_NS = 250 * MILLISECOND
+"""Interval at which a job checks whether the nodes that it looks up have answered."""
 
 
 class Reuse:
@@ -39,17 +56,20 @@ class Reuse:
 
     def __init__(
         self,
-        directory: Directory,
+        router: Router,
         gaps: Gaps,
         store: JobStore,
         replicator: JobReplicator,
         grants: LeaseGrants,
+        scout: Scout,
     ) -> None:
-        self._directory = directory
+        self._directory = router.directory
+        self._pace = router.pace
         self._gaps = gaps
         self._store = store
         self._replicator = replicator
         self._grants = grants
+        self._scout = scout
 
     def record(self, job: ActiveJob, number: int) -> None:
         """Store the key of an accepted run in its row, unless there is doubt about its inputs."""
@@ -83,12 +103,12 @@ class Reuse:
 
     def review(self, job: ActiveJob, state: ReuseState, now: Instant) -> list[Effect]:
         """Look up the shards that are due, in the order of their stages, and send the recalls."""
+        effects = self._review_lookups(job, state, now)
         may_lease = job.allows(JobEvent.LEASE_GRANTED) and now >= job.claims.until
         if not may_lease or job.failure_code or job.split is not None:
-            return []
+            return effects
         if state.cache is None:
             state.cache = action_cache(job.row, self._find)
-        effects: list[Effect] = []
         while True:
             heap = sorted(state.due)
             while heap:
@@ -104,6 +124,34 @@ class Reuse:
             if not state.due:
                 return persist_first(effects)
 
+    def _review_lookups(self, job: ActiveJob, state: ReuseState, now: Instant) -> list[Effect]:
+        """Ping the far nodes that are due, and end the lookups that are answered or have failed."""
+        if job.lookups_at is None or now < job.lookups_at:
+            return []
+        sites = []
+        for node, lookup in list(islice(state.lookups.items(), LOOKUPS_AT_ONCE)):
+            site = _far_site(self._directory, node)
+            is_able = can_recall(self._directory, self._gaps, node, job.deadline, now)
+            if is_able and site is not None:
+                if now < lookup.ping_at:
+                    continue
+                if lookup.pings < LOOKUP_PINGS:
+                    lookup.pings += 1
+                    arrives_at = self._gaps.arrival(node, now) or now
+                    lookup.ping_at = arrives_at + self._pace.stretch(PING_INTERVAL_NS)
+                    sites.append(site)
+                    continue
+                state.silent.add(node)
+            state.needed.setdefault(node, {}).update(state.lookups.pop(node).shards)
+        self._schedule_lookups(job, state, now)
+        return [*self._scout.ping(sites, now)]
+
+    def _schedule_lookups(self, job: ActiveJob, state: ReuseState, now: Instant) -> None:
+        """Set the timer of a job's lookups, which sleeps until a contact that comes in time."""
+        contact_at = self._gaps.isolated_until(now) or now
+        at = (contact_at if contact_at < job.deadline else now) + self._pace.stretch(LOOKUP_POLL_NS)
+        job.review_lookups_at(at if state.lookups else None)
+
     def _find(self, name: JobId) -> JobView | None:
         job = self._store.jobs.get(name)
         return job.view() if job else self._replicator.find(name)
@@ -115,6 +163,14 @@ class Reuse:
         if job.unfinished[node] > RECALLS_MAX // 2:
             return []
         is_able = can_recall(self._directory, self._gaps, node, job.deadline, now)
+        if is_able and _far_site(self._directory, node) is not None:
+            if node not in state.silent:
+                lookup = state.lookups.setdefault(node, MakerLookup(now))
+                lookup.shards |= state.needed.pop(node)
+                if job.lookups_at is None:
+                    self._schedule_lookups(job, state, now)
+                return []
+            is_able = False
         shards = list(state.needed.pop(node))
         room = RECALLS_MAX - job.unfinished[node] if is_able else len(shards)
         effects: list[Effect] = []
@@ -137,11 +193,19 @@ class Reuse:
 def can_recall(
     directory: Directory, gaps: Gaps, node: NodeId, deadline: Instant, now: Instant
 ) -> bool:
-    """Return whether a node understands a recall, and can get one before a job's deadline."""
+    """Return whether a node understands a recall, and can get one before a job's deadline.
+
+    A far node of a lattice is expected to understand it, until a lookup shows otherwise.
+    """
     if node == directory.me:
         return True
-    is_able = directory.supports(node, abilities.RECALLS) and not directory.is_gone(node)
-    return is_able and (gaps.arrival(node, now) or now) < deadline
+    is_able = directory.supports(node, abilities.RECALLS) or _far_site(directory, node) is not None
+    return is_able and not directory.is_gone(node) and (gaps.arrival(node, now) or now) < deadline
+
+
+def _far_site(directory: Directory, node: NodeId) -> int | None:
+    """Return the site at which a node can be looked up, or None if it need not or cannot be."""
+    return None if node == directory.me or node in directory.members else directory.site(node)
 
 
 def _look_up(job: ActiveJob, state: ReuseState, shard: int, now: Instant) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from meshd.scheduler.jobs.shard_keys import Output
 from meshd.scheduler.jobs.states import CachedRun
-from protocols.types import NodeId
+from protocols.types import Instant, NodeId
 
 
 @dataclass(slots=True)
@@ -26,3 +26,18 @@ class ReuseState:
     """The shards in `set_aside` whose outputs are needed, by the node that should have them."""
     recalls: Counter[int] = field(default_factory=Counter)
     """Number of chances of a recall that each shard has used up."""
+    lookups: dict[NodeId, MakerLookup] = field(default_factory=dict)
+    """The far nodes of a lattice whose presences are awaited, oldest first."""
+    silent: set[NodeId] = field(default_factory=set)
+    """The far nodes that have not answered, and are not looked up a second time."""
+
+
+@dataclass(slots=True)
+class MakerLookup:
+    """The lookup of a far node that has needed outputs. Its presence says if it takes recalls."""
+
+    ping_at: Instant
+    """Time of the next ping or, after the last, at which the lookup fails."""
+    pings: int = 0
+    shards: dict[int, None] = field(default_factory=dict)
+    """The shards that return to `ReuseState.needed` when the lookup ends."""
