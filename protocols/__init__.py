@@ -11,7 +11,8 @@ docs/reference/protocol.md.
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | CheckpointStored, Overdue, Finished, OutputsPublished, Release, |
 |                            | ResultReady, ResultStored, ResultUnavailable, RemoveJobs,       |
-|                            | JobsRemoved, CancelRequest, AskKept, ShardsKept, NewGuardians   |
+|                            | JobsRemoved, CancelRequest, AskKept, ShardsKept, NewGuardians,  |
+|                            | AskRuns, RunsReport                                             |
 | packet port "blob"         | Want, Chunk, Missing, Referral, Pending                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | JobExists, CheckpointAvailable, NodeHeartbeat,                  |

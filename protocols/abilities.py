@@ -158,6 +158,9 @@ RENUMBERED_STREAMS = Ability(V6, is_assumed=True)
 KEPT_RUNS = Ability(V7)
 """The node understands `UNLESS_BEGUN`, and continues a run that is offered again on any link."""
 
+RUN_QUERIES = Ability(V7, is_assumed=True)
+"""The node answers `AskRuns`."""
+
 CHILD_RECEIPTS = Ability(V7)
 """The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
 

@@ -44,6 +44,7 @@ from protocols.files import FileName
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
+from protocols.runs import AskRuns, RunsReport
 from protocols.sketch import Sketch
 
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
@@ -660,5 +661,7 @@ JobMessage: TypeAlias = (
     | JobsRemoved
     | AskKept
     | ShardsKept
+    | AskRuns
+    | RunsReport
 )
 """Any message on packet port "job"."""

@@ -41,6 +41,7 @@ class PacketLabel(StrEnum):
     RECOVERY = "R"
     REPLICATION = "g"
     ROLL_CALLS = "z"
+    RUN_QUERIES = "rq"
     SCHEDULER = "y"
     SHARD_RUNNER = "h"
     SIMULATED_APPLICATION = "a"

@@ -33,12 +33,14 @@ from meshd.core import (
     OpenLink,
     PayloadOffered,
     PlanLoaded,
+    ReadTails,
     RosterLoaded,
     RunShard,
     SendFrame,
     StandingLinkRequested,
     Started,
     StopShard,
+    TailsRead,
 )
 from meshd.core.roster import Roster, roster_of
 from meshd.core.storage import KEEP_ALL, Retention
@@ -214,6 +216,7 @@ class World(Simulator):
             OpenLink: self.links.open,
             CloseLink: self.links.close,
             RunShard: self._run_shard,
+            ReadTails: self._read_tails,
             StopShard: lambda host, effect: self.stop_run(host, effect.run),
         }
 
@@ -225,6 +228,10 @@ class World(Simulator):
         self.shard_runs[shard.run.rpartition("/")[0]] += 1
         self.recorder.runs.on_started(host, shard, self.now)
         self._executors[host.index].run(shard)
+
+    def _read_tails(self, host: Host, request: ReadTails) -> None:
+        tails = map(self._executors[host.index].tail, request.runs)
+        self.post(host, TailsRead(request, tuple(tails)))
 
     def stop_run(self, host: Host, run: str) -> None:
         """End a shard that is running on a host, as if its process had been killed."""

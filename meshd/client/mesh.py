@@ -363,12 +363,15 @@ class Mesh(LinkCalls):
         rows = self._client.outputs(id, partial=True)
         return {row["shard"]: self._client.output(row) if row["cid"] else None for row in rows}
 
-    def logs(self, id: str, *, follow: bool = False) -> Iterator[dict[str, Any]]:
+    def logs(
+        self, id: str, *, follow: bool = False, tails: bool = False
+    ) -> Iterator[dict[str, Any]]:
         """Iterate over the text that a job's shards have written to standard error.
 
         Args:
             id: The job's id.
             follow: Whether to keep yielding new entries until the job ends.
+            tails: Whether to add the ends of both streams of unfinished shards, from their nodes.
 
         Yields:
             `JobLogLine` records, with keys such as "text", "shard", "node_name" and "at".
@@ -379,7 +382,7 @@ class Mesh(LinkCalls):
             MeshError: "watchers-full" if too many clients are already following logs.
         """
         query = "follow=yes" if follow else "follow=no"
-        yield from self._client.lines(job_path(id, f"/logs?{query}"))
+        yield from self._client.lines(job_path(id, f"/logs?{query}" + "&tails=yes" * tails))
 
     def cancel(self, id: str) -> dict[str, Any]:
         """Cancel a running job. Outputs already delivered stay available from `partial_result`.

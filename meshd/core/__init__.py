@@ -103,6 +103,7 @@ from meshd.core.holds import OwnerKind as OwnerKind
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.requests import RequestAnswered, RequestMade
+from meshd.core.run_queries import ReadTails, RunsWanted, TailsRead
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
@@ -185,6 +186,8 @@ Event: TypeAlias = (
     | Leaving
     | ShardFinished
     | ShardLogged
+    | RunsWanted
+    | TailsRead
     | ShardCheckpointed
     | BlobOpened
     | BlobLoaded
@@ -224,6 +227,7 @@ Effect: TypeAlias = (
     | ZonesWanted
     | RunShard
     | StopShard
+    | ReadTails
     | OpenBlob
     | CloseBlob
     | FlushBlobs

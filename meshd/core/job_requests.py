@@ -7,7 +7,8 @@ from typing import TypeAlias
 import msgspec
 
 from meshd.core.answers import RequestRefusal, RequestResult
-from protocols.types import JobId, NodeId
+from protocols.runs import ReportedRun
+from protocols.types import Instant, JobId, NodeId
 
 
 class StartPrediction(msgspec.Struct, frozen=True):
@@ -69,7 +70,20 @@ class JobInspection(msgspec.Struct, frozen=True, tag="JobInspection"):
     """The identity of the job's latest attempt."""
 
 
-JobRequest: TypeAlias = JobInspection | JobSubmission | JobRetry | JobCancellation | JobDeletion
+class RunsInspection(msgspec.Struct, frozen=True, tag="RunsInspection"):
+    """A request to ask holders about a job's unfinished shards. Its result is a `RunsObserved`."""
+
+    job: str
+    """The job's id, a unique prefix of it, or its identity."""
+    shard: int | None = None
+    """The only shard of interest, or None for all."""
+    tails: bool = False
+    """Whether to ask for the end of each run's output as well."""
+
+
+JobRequest: TypeAlias = (
+    RunsInspection | JobInspection | JobSubmission | JobRetry | JobCancellation | JobDeletion
+)
 """Any request about a job."""
 
 
@@ -111,3 +125,19 @@ class JobsDeleted(RequestResult, frozen=True, tag="JobsDeleted"):
     """The result of a removal."""
 
     jobs: tuple[DeletedJob, ...]
+
+
+class ObservedRun(msgspec.Struct, frozen=True):
+    """A holder's report on one run, with the time at which it arrived."""
+
+    row: int
+    """The run's row in the job. The report has another number if the run is in a child job."""
+    node: NodeId
+    at: Instant
+    run: ReportedRun
+
+
+class RunsObserved(RequestResult, frozen=True, tag="RunsObserved"):
+    """The result of a `RunsInspection`. It warns of each node whose report is missing or old."""
+
+    runs: tuple[ObservedRun, ...]

@@ -44,6 +44,7 @@ from meshd.core import (
     Persist,
     PlanLoaded,
     ReadRows,
+    ReadTails,
     ReleaseBlob,
     ReportJob,
     RequestAnswered,
@@ -55,6 +56,7 @@ from meshd.core import (
     SkyVersionsHeld,
     StopShard,
     StoreChanged,
+    TailsRead,
     TimerFired,
 )
 from meshd.core.answers import RequestRefusal, RequestResult
@@ -613,6 +615,18 @@ class Driver:
         assert self.ports.find_path is not None
         self.post(await self.ports.find_path(request))
 
+    def _order_workers(self, effect: RunShard | StopShard | ReadTails) -> None:
+        ports = self.ports
+        match effect:
+            case RunShard():
+                ports.workers.run(effect)
+                ports.on_work(effect)
+            case ReadTails(runs=runs):
+                self.post(TailsRead(effect, tuple(map(ports.workers.tail, runs))))
+            case StopShard(run=run):
+                ports.workers.stop(run)
+                ports.on_work(effect)
+
     def _perform_one(self, effect: Effect) -> None:
         ports = self.ports
         match effect:
@@ -624,12 +638,8 @@ class Driver:
             case CloseLink(link=link, code=code):
                 self._send_acks(link)
                 ports.links.close(link, code)
-            case RunShard():
-                ports.workers.run(effect)
-                ports.on_work(effect)
-            case StopShard(run=run):
-                ports.workers.stop(run)
-                ports.on_work(effect)
+            case RunShard() | StopShard() | ReadTails():
+                self._order_workers(effect)
             case ReportJob():
                 ports.on_work(effect)
                 self._notify(effect)

@@ -344,10 +344,11 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation(
         "GET",
         "/v1/jobs/{job}/logs",
-        "Stream what a job's shards wrote to standard error",
+        "Stream what a job's shards have written",
         JobsApi.logs,
         waits=Waits("follow"),
     ),
+    Operation("GET", "/v1/jobs/{job}/runs", "Ask nodes how a job's runs are doing", JobsApi.runs),
     Operation("POST", "/v1/jobs/{job}/cancel", "Cancel a running job", JobsApi.cancel),
     Operation(
         "POST", "/v1/jobs/{job}/remove", "Delete an ended job and its results", JobRemovalApi.remove

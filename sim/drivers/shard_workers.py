@@ -63,6 +63,9 @@ class TimedWorkers:
             self._post(ShardFinished(run, "stopped", "it was stopped on request"))
         self._inner.stop(run)
 
+    def tail(self, run: str) -> str:
+        return self._inner.tail(run)
+
     def close(self) -> None:
         self._runs.clear()
         self._results.clear()
@@ -92,6 +95,9 @@ class MixedWorkers:
     def stop(self, run: str) -> None:
         self._modelled.stop(run)
         self._real.stop(run)
+
+    def tail(self, run: str) -> str:
+        return self._real.tail(run)
 
     def close(self) -> None:
         self._modelled.close()

@@ -131,6 +131,9 @@ class ModelledWorkers:
         if self.runs.pop(run, None) is not None:
             self._post(ShardFinished(run, "stopped"))
 
+    def tail(self, run: str) -> str:
+        return ""  # A modelled shard prints nothing.
+
     def close(self) -> None:
         self.runs.clear()
 

@@ -103,6 +103,10 @@ JOBS = (
         "meshd.scheduler.jobs:LOG_CHARS_MAX",
         "characters",
     ),
+    Limit("stopped runs that a node remembers", "meshd.scheduler.jobs:STOPPED_RUNS_MAX"),
+    Limit("nodes that are asked about a job's runs", "meshd.node.requests:ASKED_HOLDERS_MAX"),
+    Limit("output in one node's answer", "meshd.scheduler.jobs:REPORTED_TAILS_BYTES_MAX", "bytes"),
+    Limit("answers about runs that a node caches", "meshd.scheduler.jobs:QUERIES_MAX"),
     Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
     Limit("ended jobs in a node's memory", "meshd.scheduler.jobs:RECENT_JOBS_MAX"),
     Limit(

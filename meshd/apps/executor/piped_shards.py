@@ -81,6 +81,9 @@ class PipedShards:
     def stop(self, run: str) -> None:
         self._workers.stop(run)
 
+    def tail(self, run: str) -> str:
+        return self._workers.tail(run)
+
     def close(self) -> None:
         self._workers.close()
 

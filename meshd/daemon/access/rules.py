@@ -121,6 +121,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/jobs/{job}/receipt",
         "GET /v1/jobs/{job}/events",
         "GET /v1/jobs/{job}/logs",
+        "GET /v1/jobs/{job}/runs",
         "GET /v1/usage",
     ),
     AccessRule(_READ_OWN, "result"): ("GET /v1/jobs/{job}/result", "GET /v1/jobs/{job}/files"),

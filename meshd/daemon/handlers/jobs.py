@@ -21,11 +21,13 @@ from meshd.core.job_requests import (
     JobRetry,
     JobStopped,
     JobSubmission,
+    RunsInspection,
+    RunsObserved,
     StartPrediction,
 )
-from meshd.core.wait_status import WaitStatus
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.api.schema import JsonObject
+from meshd.daemon.api.schema.job_runs import JobRuns, JobRunStatus
 from meshd.daemon.api.schema.jobs import (
     JobCheck,
     JobDetail,
@@ -54,6 +56,7 @@ from meshd.daemon.handlers.job_filter import JobFilter
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_results import JobResults
 from meshd.daemon.handlers.job_start import plan_start
+from meshd.daemon.handlers.job_tails import unseen_part
 from meshd.daemon.handlers.job_traffic import measured_traffic
 from meshd.daemon.handlers.power import receipt_of
 from meshd.node.requests.job_admission import (
@@ -64,6 +67,7 @@ from meshd.node.requests.job_cancellation import guardians_of, other_leader
 from meshd.node.requests.job_following import diagnose_following, with_predecessor
 from meshd.node.requests.job_lookup import find_job
 from meshd.node.requests.job_ownership import describe_requester
+from meshd.node.requests.job_runs import check_shard
 from meshd.node.requests.job_start import start_warnings
 from meshd.node.requests.job_submission import check_job_id
 from meshd.node.requests.job_waits import JobWaits, describe_room
@@ -102,6 +106,9 @@ POLL_S = 1.0
 
 WAIT_NOTICE_S = 5.0
 """Time without progress after which a job's followers are told what it waits for."""
+
+TAILS_S = 5.0
+"""Interval at which holders are asked for the ends of their streams while a log is followed."""
 
 GATHER_S_PER_SHARD = 1e-5
 """Time per shard of a job for which its progress events are batched before they are streamed.
@@ -183,6 +190,21 @@ class JobsApi(JobResults):
         )
         summary = asdict(self._summary(view, waits))
         return JobDetail(**summary, shard_list=shards, expected_at=last, traffic=traffic)
+
+    async def runs(self, job: str) -> JobRuns:
+        """Ask the nodes of a job's unfinished shards whether these run, and for how long."""
+        view = self._find(job)
+        result = await self._context.ask(RunsInspection(first_id(view)), RunsObserved)
+        row = self._latest(first_id(view)).row
+        runs = []
+        for each in result.runs:
+            shard, copy = _run(row, each.row)
+            assert shard is not None
+            name = self._names.name_of(each.node)
+            wall_ms = round(each.run.ran_ns / MILLISECOND, 3)
+            at = format_time(each.at)
+            runs.append(JobRunStatus(shard, copy, each.node, name, each.run.state, wall_ms, at))
+        return JobRuns(runs, list(result.warnings))
 
     def summary(self, job: str) -> JobSummary:
         """Return a job's status without that of each shard."""
@@ -376,7 +398,9 @@ class JobsApi(JobResults):
         """Stream the standard error of a job's shards; with `follow`, continue until the
         job ends.
         """
-        return self._logs(self._find(job).job, request)
+        view = self._find(job)
+        check_shard(view, request.shard)
+        return self._logs(view.job, request)
 
     async def _logs(self, job: JobId, request: LogsRequest) -> AsyncIterator[JobLogLine]:
         def concerned(notification: Notification) -> bool:
@@ -388,12 +412,26 @@ class JobsApi(JobResults):
             number = 0
             told = ""
             review_at = trio.current_time() + WAIT_NOTICE_S if request.waits == "yes" else math.inf
+            ask_at = -math.inf
+            has_stdout = request.stdout == "yes"
+            shown: dict[object, str] = {}
             while True:
                 row = self._row(job)
+                observed = RunsObserved(())
+                asks = request.tails == "yes" and row.status is not JobStatus.COMPLETED
+                has_stdout = has_stdout or asks  # A tail lacks what was sent as live output.
+                if asks and (trio.current_time() >= ask_at or row.status is not JobStatus.RUNNING):
+                    inspection = RunsInspection(row.retry_of or job, request.shard, tails=True)
+                    observed = await self._context.ask(inspection, RunsObserved)
+                    ask_at = trio.current_time() + TAILS_S
                 for line in self._scheduler.coordinator.log(job).since(number):
                     number = line.number + 1
-                    if line.stdout_offset is None or request.stdout == "yes":
-                        yield self._log_line(row, line)
+                    entry = self._log_line(job, line)
+                    is_wanted = line.stdout_offset is None or has_stdout
+                    if is_wanted and request.shard in (None, entry.shard):
+                        yield entry
+                for entry in self._new_tails(job, observed, shown, number):
+                    yield entry
                 if row.status is not JobStatus.RUNNING or request.follow == "no":
                     return
                 if trio.current_time() >= review_at:
@@ -401,12 +439,32 @@ class JobsApi(JobResults):
                     wait = JobWaits(self._context).of(job)
                     if wait and (news := f"{wait.reason} {wait.after_deadline}") != told:
                         told = news
-                        yield self._wait_line(wait, number)
+                        yield self._notice(f"the job {wait.message}", number)
                 with trio.move_on_after(POLL_S):
                     await subscription.next()
                 list(subscription.drain())
 
-    def _log_line(self, row: JobRow, line: LogLine) -> JobLogLine:
+    def _new_tails(
+        self, job: JobId, observed: RunsObserved, shown: dict[object, str], number: int
+    ) -> list[JobLogLine]:
+        """Return the tails and warnings that a reader lacks. `shown` has the previous answer's."""
+        if not (observed.runs or observed.warnings):
+            return []
+        before = dict(shown)
+        shown.clear()
+        entries = []
+        for each in observed.runs:
+            key = (each.row, each.node, each.run.epoch)
+            shown[key] = each.run.tail.decode(errors="replace")
+            if text := unseen_part(before.get(key, ""), shown[key]):
+                line = LogLine(number, each.at, each.row, each.node, text)
+                entries.append(self._log_line(job, line))
+        shown.update(dict.fromkeys(observed.warnings, ""))
+        news = (warning for warning in observed.warnings if warning not in before)
+        return [*entries, *(self._notice(warning, number) for warning in news)]
+
+    def _log_line(self, job: JobId, line: LogLine) -> JobLogLine:
+        row = self._row(job)
         shard, copy = _run(row, line.shard)
         return JobLogLine(
             number=line.number,
@@ -418,9 +476,10 @@ class JobsApi(JobResults):
             text=line.text,
             stdout_offset=line.stdout_offset,
             backup=copy and row.spec.verify == "none",
+            failures=line.failures,
         )
 
-    def _wait_line(self, wait: WaitStatus, number: int) -> JobLogLine:
+    def _notice(self, text: str, number: int) -> JobLogLine:
         return JobLogLine(
             number=number,
             at=format_time(self._context.clock.now()),
@@ -428,7 +487,7 @@ class JobsApi(JobResults):
             copy=False,
             node=None,
             node_name=None,
-            text=f"meshd: the job {wait.message}\n",
+            text=f"meshd: {text}\n",
             stdout_offset=None,
         )
 

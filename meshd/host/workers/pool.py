@@ -85,7 +85,7 @@ COMPILED_FOLDER = "compiled"
 """Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
 
 _END_BYTES = 4_000
-"""Number of bytes at the end of each of a failed command's streams that go to its log."""
+"""Number of bytes at the end of each of an unfinished program's streams that go to its log."""
 
 _CHECK_S = 0.05
 """Interval between checks of a model's or a module's memory, and between pauses on a hot node.
@@ -172,6 +172,10 @@ class ShardWorkers:
         """Remove a run from the queue or end its program. Do nothing if the run has ended."""
         if run in self._runs:
             self.pool.cancel(self._runs[run])
+
+    def tail(self, run: str) -> str:
+        """Return the ends of a running program's streams that no event has carried, or ""."""
+        return self._runs[run].tail() if run in self._runs else ""
 
     def close(self) -> None:
         """Stop every run without posting further events, because the daemon is shutting down."""
@@ -387,6 +391,15 @@ class _Run:
     """The number of bytes of the program's stderr that have been posted."""
     stdout_bytes: int = 0
     """The number of bytes of the program's live stdout that have been posted."""
+    worker: WorkerProcess | None = None
+    """The worker that runs the program, until the ends of its streams are posted."""
+
+    def tail(self) -> str:
+        """Post the program's new log output, and return the ends of what remains unposted."""
+        if self.worker is None:
+            return ""
+        self._post_logs(self.worker)
+        return "".join(self._ends(self.worker))
 
     def ended(self, code: str, message: str, wall_ns: Duration = 0) -> ShardFinished:
         """Return a `ShardFinished` for this run with the given code and no output."""
@@ -515,8 +528,15 @@ class _Run:
         If the run is stopped or exceeds a limit, kill the worker and return the reason instead.
         """
         user = NetworkUser(self.shard, self._log)
-        with self.network.joined(user):
-            return await self._await_reply(worker, user)
+        self.worker = worker
+        try:
+            with self.network.joined(user):
+                return await self._await_reply(worker, user)
+        except MeshError:  # The worker has died.
+            self._post_ends(worker)
+            raise
+        finally:
+            self.worker = None
 
     async def _await_reply(self, worker: WorkerProcess, user: NetworkUser) -> ShardFinished:
         shard = self.shard
@@ -597,14 +617,23 @@ class _Run:
             self.post(ShardLogged(self.shard.run, text))
 
     def _post_ends(self, worker: WorkerProcess) -> None:
-        """Post the ends of a failed command's stderr and stdout, as far as they are not posted."""
-        if self.shard.kind != "command" or self.shard.options.piped or self.output is None:
-            return
+        """Post the ends of the streams of a failed command, or of any stopped program."""
+        self.worker = None
+        if self.shard.kind == "command" or self.stopped:
+            for text in self._ends(worker):
+                self._log(text)
+
+    def _ends(self, worker: WorkerProcess) -> list[str]:
+        """Return the ends of the program's stderr and stdout, as far as they are not posted."""
+        if self.shard.kind == "onnx" or self.shard.options.piped or self.output is None:
+            return []
         errors = worker.stderr_end(self.stderr_bytes, _END_BYTES).decode("utf-8", "replace")
-        output = text_end(self.output, _END_BYTES, self.stdout_bytes)
-        for name, text in (("error", errors), ("output", output)):
-            if text.strip():
-                self._log(f"[the end of its standard {name}]\n{text.rstrip()}\n")
+        output = text_end(self.output, _END_BYTES, self.stdout_bytes, worker.open_stdout)
+        return [
+            f"[the end of its standard {name}]\n{text.rstrip()}\n"
+            for name, text in (("error", errors), ("output", output))
+            if text.strip()
+        ]
 
     def _log(self, text: str) -> None:
         if text:

@@ -171,7 +171,8 @@ class WorkerProcess:
         elif self._is_confined:
             compiled = [assignment.compiled] if assignment.compiled else []
             self._broker.allow([*assignment.files.values(), *compiled], [assignment.output])
-            if assignment.shard.options.live_output:
+            if assignment.shard.options.live_output or assignment.shard.kind == "wasm":
+                # `open_stdout` must not find the output of the previous run.
                 (self.folder / STAGED_OUTPUT).unlink(missing_ok=True)
         if assignment.shard.options.network == "none":
             confinement = self._sandbox.without_network(confinement, self.run_folder.work)

@@ -12,12 +12,14 @@ from meshd.core.job_requests import (
     JobInspection,
     JobRetry,
     JobSubmission,
+    RunsInspection,
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_cancellation import cancel_job
 from meshd.node.requests.job_inspection import inspect_job
 from meshd.node.requests.job_removal import remove_jobs
 from meshd.node.requests.job_retry import retry_job
+from meshd.node.requests.job_runs import inspect_runs
 from meshd.node.requests.job_submission import submit_job
 from meshd.node.requests.procedure import Procedure
 
@@ -27,5 +29,6 @@ PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]
     JobCancellation: cancel_job,
     JobDeletion: remove_jobs,
     JobInspection: inspect_job,
+    RunsInspection: inspect_runs,
 }
 """The procedure for each type of `JobRequest`."""

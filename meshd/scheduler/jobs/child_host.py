@@ -121,6 +121,16 @@ class ChildHost:
             me, PacketLabel.CHILD_HOST, CHILD_PORT, protocols.CHILD, lifetime_ns
         )
         self.children: dict[JobId, HostedChild] = {}
+        self._interrupted: dict[JobId, tuple[NodeId, dict[int, NodeId]]] = {}
+        """The last `holders_of` of the latest children that were deleted with shards unfinished."""
+
+    def holders_of(self, name: JobId) -> tuple[NodeId, dict[int, NodeId]] | None:
+        """Return a child's parent and each undelivered shard's holder, or None if it is unknown."""
+        job = self._coordinator.store.jobs.get(name)
+        if job is None or name not in self.children:
+            return self._interrupted.get(name)
+        holders = {number: row.holder for number, row in job.rows_held() if row.holder}
+        return self.children[name].parent, holders
 
     def next_deadline(self) -> Instant | None:
         times = (each.report[0] if each.report else each.until for each in self.children.values())
@@ -236,6 +246,10 @@ class ChildHost:
                 child.submit_at = None
 
     def _delete(self, name: JobId, now: Instant) -> list[Effect]:
+        if (known := self.holders_of(name)) and known[1]:
+            self._interrupted[name] = known
+            if len(self._interrupted) > HOSTED_MAX:
+                del self._interrupted[next(iter(self._interrupted))]
         self.children.pop(name, None)
         self._holds.release(OwnerKind.CHILD, name)
         effects = [*self._coordinator.cancel(name, now), *self._coordinator.forget(name)]

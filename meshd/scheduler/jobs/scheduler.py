@@ -43,11 +43,13 @@ from meshd.core import (
     RosterLoaded,
     RoutesChanged,
     RowsRead,
+    RunsWanted,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
     Started,
     StatementAccepted,
+    TailsRead,
     TimerFired,
     TrustRevoked,
     VerdictChanged,
@@ -80,6 +82,7 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.removals import JobRemovals
+from meshd.scheduler.jobs.run_queries import RunQueries
 from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
@@ -106,6 +109,7 @@ from protocols.job import (
     InputsReady,
     JobMessage,
     JobsRemoved,
+    LogOutput,
     NewGuardians,
     NotLeader,
     Offer,
@@ -122,6 +126,7 @@ from protocols.job import (
 )
 from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
+from protocols.runs import AskRuns, RunsReport
 from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 
 WRONG_DATE_NS = 24 * HOUR
@@ -223,6 +228,7 @@ class Scheduler:
         self.stealing = WorkStealing(me, self.loads, self.runner, context.pace, context.outages)
         self._add_host(zones)
         self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.pace)
+        self.run_queries = RunQueries(router, self.coordinator, self.runner, self.host)
         self._handlers = self._message_handlers()
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""
@@ -291,6 +297,9 @@ class Scheduler:
             RemoveJobs: self.removals.on_request,
             JobsRemoved: self.removals.on_removed,
             Renew: self.coordinator.on_renewal,
+            LogOutput: self.run_queries.on_log,
+            AskRuns: self.run_queries.on_question,
+            RunsReport: self.run_queries.on_report,
         }
 
     def add_handler(
@@ -443,6 +452,10 @@ class Scheduler:
             case OutputsResolved():
                 effects = self.coordinator.on_outputs(event, now)
                 return self._conclude(event, _Side.BOTH, effects, now)
+            case RunsWanted() | TailsRead():
+                return self._conclude(
+                    event, _Side.HOLDER, self.run_queries.on_event(event, now), now
+                )
             case JobsWanted():
                 return self.archive.load(event.jobs)
             case RowsRead():

@@ -115,6 +115,7 @@ _REQUESTS = {
         "GET /v1/jobs/{job}/receipt",
         "GET /v1/jobs/{job}/events",
         "GET /v1/jobs/{job}/logs",
+        "GET /v1/jobs/{job}/runs",
         "GET /v1/services/{service}",
         "GET /v1/standing/{name}",
         "GET /v1/standing/{name}/results",

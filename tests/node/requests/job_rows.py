@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 from meshd.core import JobRetried
 from meshd.core.answers import RequestRefusal
-from meshd.core.job_requests import StartPrediction
+from meshd.core.job_requests import RunsInspection, StartPrediction
 from meshd.core.requests import NODE_OWNER, RequestCaller
 from meshd.node.requests import (
     dispatcher,
@@ -574,3 +574,9 @@ async def removal_of_outputs_in_use(mesh):
     )
     done(await submit(mesh, "y", shards=(shard,), input_names=(f"b:tiles/{view.job}/shard-0/t",)))
     return await remove(mesh, outputs=True)
+
+
+@row("unknown-shard", "x has no shard 7")
+async def logs_of_a_shard_that_the_job_lacks(mesh):
+    await submit(mesh, "x")
+    return await mesh.ask("a", RunsInspection("x", 7), "/jobs/x/logs?shard=7", method="GET")

@@ -269,6 +269,12 @@ class LogsRequest(FollowRequest, frozen=True):
     """`yes` adds an entry without a shard when the job has waited for five seconds, and whenever it
     then waits for something else. It needs `follow`.
     """
+    tails: Literal["yes", "no"] = "no"
+    """`yes` asks the nodes of unfinished shards for the ends of both streams, with `follow` every
+    five seconds. An entry without a shard says which nodes have not answered.
+    """
+    shard: Annotated[int, Meta(ge=0, le=1 << 40)] | None = None
+    """Index of the only shard to include."""
 
 
 class AwaitedPass(msgspec.Struct, frozen=True):
@@ -417,7 +423,7 @@ class JobLogLine(msgspec.Struct):
     """A piece of text that a shard wrote to standard error or standard output."""
 
     number: int
-    """Sequence number of the entry in the job's log."""
+    """Sequence number of the entry in the job's log. A tail or a notice has that of the next."""
     at: str
     """Time at which the entry was logged."""
     shard: int | None
@@ -436,6 +442,8 @@ class JobLogLine(msgspec.Struct):
     """
     backup: bool = False
     """Whether the copy that wrote the text is the backup of a slow shard."""
+    failures: int = 0
+    """Number of runs of the shard that had failed before; 0 if that is unknown."""
 
 
 class ShardReceipt(msgspec.Struct):

@@ -7,11 +7,11 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from meshd.core import RunShard
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
@@ -211,10 +211,12 @@ class RunFolder:
         return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
 
 
-def text_end(path: Path, size: int, start: int = 0) -> str:
+def text_end(
+    path: Path, size: int, start: int = 0, opener: Callable[[Path], BinaryIO] | None = None
+) -> str:
     """Return at most the last `size` bytes of a file after `start`, or "" if they are not text."""
     try:
-        with path.open("rb") as file:
+        with opener(path) if opener else path.open("rb") as file:
             file.seek(max(start, os.fstat(file.fileno()).st_size - size))
             text = file.read(size).decode("utf-8", "replace")
     except OSError:  # the program did not start

@@ -26,6 +26,8 @@ class LogLine:
     text: str
     stdout_offset: int | None = None
     """Byte offset of the text in standard output, or None if the text is standard error."""
+    failures: int = 0
+    """Number of runs of the shard that had failed before the one that wrote the text."""
 
 
 @dataclass(slots=True)
@@ -44,10 +46,16 @@ class JobLog:
     """Number of chunks ever added, which is also the sequence number of the next chunk."""
 
     def add(
-        self, at: Instant, shard: int, node: NodeId, text: str, stdout_offset: int | None = None
+        self,
+        at: Instant,
+        shard: int,
+        node: NodeId,
+        text: str,
+        stdout_offset: int | None = None,
+        failures: int = 0,
     ) -> None:
         """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
-        self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
+        self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset, failures))
         self.count += 1
         if stdout_offset is None:
             self.chars = self._trim(self.chars + len(text), is_stdout=False)

@@ -95,7 +95,8 @@ class Leases:
                 job.on_running(shard, since=now - ran_ns - self._loads.trip_ns(source, now))
                 return []
             case LogOutput(text=text):
-                job.log.add(now, shard, source, text, message.stdout_offset)
+                failures = job.shards[shard].failures
+                job.log.add(now, shard, source, text, message.stdout_offset, failures)
                 warned = unpassed_files.check_log(self._store, job, shard, text)
                 warned += self._replicate_warning(job, now) if warned else []
                 return [*warned, ReportJob(job.name, "said", shard, source)]

@@ -97,6 +97,12 @@ class HeldShard:
         """Return the total time for which a running shard has run, on this node and on others."""
         return self.offer.ran_ns + now - self.since
 
+    def elapsed_ns(self, now: Instant) -> Duration:
+        """Return the duration of the run on this node so far, which is 0 until it begins."""
+        if self.state is RunState.RUNNING:
+            return max(0, now - self.since)
+        return self.finished.wall_ns if self.finished else 0
+
     def withhold(self, report: LogOutput | CheckpointSaved) -> None:
         """Keep the latest checkpoint and the end of the log for the next contact."""
         reports = (*self.withheld, report)

@@ -53,6 +53,7 @@ from meshd.scheduler.jobs.holder.recalls import Recalls
 from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals, renewal_ns
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
+from meshd.scheduler.jobs.holder.stopped_runs import StoppedRuns
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS, earliest
 from meshd.scheduler.placement.constraints import advertised_by
@@ -141,6 +142,7 @@ class ShardRunner:
         self.recalls = Recalls(self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
+        self.stopped = StoppedRuns()
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
         self.renewals = Renewals(me, gaps)
@@ -457,9 +459,10 @@ class ShardRunner:
         return [*self._start(now), *reports]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
-        """Forward a running shard's log output to its coordinator."""
+        """Forward a running shard's log output to its coordinator, or keep a stopped one's."""
         shard = self._runs.get(event.run)
         if shard is None:
+            self.stopped.log(event.run, event.text, is_stdout=event.stdout_offset is not UNSET)
             return []
         offset = None if event.stdout_offset is UNSET else event.stdout_offset
         return self._reports.progress(shard, LogOutput(*shard.lease, event.text, offset), now)
@@ -687,6 +690,7 @@ class ShardRunner:
         if shard.offer.sink is None and shard.finished and shard.finished.output:
             effects.append(FlushBlobs())  # A later job may reuse the output.
         if is_running:
+            self.stopped.add(shard, now)
             del self._runs[shard.run]
             self.supply.end(shard.run, now)
             effects.append(StopShard(shard.run))

@@ -1,0 +1,60 @@
+"""Messages with which a coordinator asks about a job's runs on behalf of a user (port "job")."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from protocols.bounds import Epoch, Job_, Nanoseconds, Node_, ShardIndex
+
+REPORTED_RUNS_MAX = 256
+"""Maximum number of runs, and of further holders, in one `RunsReport`."""
+
+TAIL_BYTES_MAX = 12_288
+"""Maximum size of the tail of one run, which has room for the ends of both of its streams."""
+
+RunActivity: TypeAlias = Literal["fetching", "queued", "running", "done", "stopped"]
+"""The state of a run on its holder."""
+
+
+class AskRuns(msgspec.Struct, frozen=True, array_like=True, tag="ask-runs"):
+    """A coordinator's question about a holder's runs of a job, answered with `RunsReport`."""
+
+    job: Job_
+    shard: ShardIndex | None
+    """The only shard of interest, or None for all."""
+    tails: bool
+    """Whether to include the end of each run's output."""
+    holder: Node_ | None = None
+    """The node to which the host of a child job relays the question, or None for the receiver."""
+
+
+class ReportedRun(msgspec.Struct, frozen=True, array_like=True):
+    """One entry of a `RunsReport`."""
+
+    shard: ShardIndex
+    epoch: Epoch
+    state: RunActivity
+    ran_ns: Nanoseconds
+    tail: Annotated[bytes, Meta(max_length=TAIL_BYTES_MAX)] = b""
+    """The end of the output that no `LogOutput` has carried, in UTF-8."""
+
+
+class RunsReport(msgspec.Struct, frozen=True, array_like=True, tag="runs"):
+    """The reply to `AskRuns`, whose fields it repeats."""
+
+    job: Job_
+    shard: ShardIndex | None
+    tails: bool
+    holder: Node_ | None
+    runs: Annotated[tuple[ReportedRun, ...], Meta(max_length=REPORTED_RUNS_MAX)]
+    is_cut: bool = False
+    """Whether runs or tails were left out for lack of room."""
+    others: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] = ()
+    """The other holders of a child job, if the sender is its host."""
+
+    @property
+    def question(self) -> AskRuns:
+        return AskRuns(self.job, self.shard, self.tails, self.holder)
