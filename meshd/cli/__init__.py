@@ -20,6 +20,7 @@ import typer
 from typer._click.exceptions import ClickException, NoArgsIsHelpError
 from typer._completion_classes import completion_init
 from typer.core import TyperCommand, TyperGroup, TyperOption
+from typer.models import TyperPath
 
 from meshd.cli.old_spellings import respell_command, respell_options
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
@@ -90,8 +91,11 @@ SUMMARIES = {
     "down": "Drain the daemon and stop it.",
     "status": "Show a summary of the daemon's state.",
     "dashboard": "Open the web dashboard in a browser.",
+    "top": "Show a live view of nodes, links and jobs.",
+    "id": "Show this node's id and addresses.",
     "doctor": "Check the daemon, its files and this machine for problems.",
     "connect": "Open a persistent link to another node.",
+    "peers": "List the nodes that are directly linked to this one.",
     "nodes": "List all nodes of the mesh with their state and load.",
     "run": "Run a Python script on the mesh, with the dependencies that it declares.",
     "route": "Find the best path between two nodes or places.",
@@ -103,6 +107,24 @@ MAIN_COMMANDS = frozenset(
     {"local", "config", "job", "service", "model", "letter", "blob", "tunnel", "file", "standing"}
 ).union(SUMMARIES)
 """The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
+
+GUESSED_COMMANDS = {
+    "meshd init": "`meshd up` creates a node, and `meshd operator init` an operator",
+    "meshd daemon": "start a daemon with `meshd up`",
+    "meshd start": "start a daemon with `meshd up`",
+    "meshd stop": "stop the daemon with `meshd down`, or a job with `meshd job cancel ID`",
+    "meshd logs": "use `meshd job logs ID` for a job, or `meshd events` for the daemon",
+    "meshd ps": "use `meshd job ls`",
+    "meshd job list": "use `meshd job ls`",
+    "meshd job status": "use `meshd job show ID`",
+    "meshd job stop": "use `meshd job cancel ID`",
+    "meshd job kill": "use `meshd job cancel ID`",
+    "meshd job wait": "use `meshd job watch ID`",
+}
+"""Advice for commands that people know from other tools, where a similar spelling would mislead."""
+
+OUTPUT_OPTIONS = ("--out", "--out-files", "--fit", "--save")
+"""The options that name a file or folder to write, and must never create one called "-"."""
 
 
 class SectionedGroup(TyperGroup):
@@ -117,7 +139,18 @@ class SectionedGroup(TyperGroup):
     """The commands that get a line in the help, or None for all."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        for typed in (" ".join(args[:1]), " ".join(args[:2])):
+            advice = GUESSED_COMMANDS.get(f"{self.name} {typed}")
+            if advice and not ctx.resilient_parsing:
+                raise InputError("usage", f"there is no command {typed!r}; {advice}")
         return super().resolve_command(ctx, respell_command(str(self.name), args))
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        return ["[--version] [-h | --help]", *super().collect_usage_pieces(ctx)[1:]]
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """List only the commands, because the usage line already shows both options."""
+        self.format_commands(ctx, formatter)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         described = self.described or self.commands.keys()
@@ -161,7 +194,18 @@ class MeshCommand(TyperCommand):
         dashed = [word for word in before_end if word.startswith("-")]
         unknown = [word for word in dashed if word.split("=")[0] not in takes_value]
         ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.].*", word) for word in unknown)
-        return super().parse_args(ctx, args)
+        rest = super().parse_args(ctx, args)
+        if not ctx.resilient_parsing:
+            self._check_output_paths(ctx)
+        return rest
+
+    def _check_output_paths(self, ctx: Any) -> None:
+        """Refuse a dash for an output that cannot go to standard output, such as a folder."""
+        for each in self.params:
+            is_path = each.opts[0] in OUTPUT_OPTIONS and isinstance(each.type, TyperPath)
+            if is_path and ctx.params.get(each.name) == "-":
+                message = "this output cannot go to stdout, so give a path instead of -"
+                raise typer.BadParameter(message, ctx, each)
 
 
 def _full_name(ctx: Any) -> str:
@@ -319,7 +363,7 @@ GROUPS = {
         "local.resume",
         "local.down",
     ),
-    "example": ("Run example jobs on your own files.", "demo.magika"),
+    "example": ("Find the example files, or run an example job.", "example.path", "demo.magika"),
 }
 """Command groups by name: the group's help text, followed by its "module.function" entries."""
 

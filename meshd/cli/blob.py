@@ -18,6 +18,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_blob, complete_node
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
     Home,
@@ -119,9 +120,11 @@ def get(
             autocompletion=complete_node,
         ),
     ] = None,
-    output: Annotated[
-        Path | None,
-        typer.Option("--out", "-o", help="File to write the blob to. Default: stdout."),
+    out: Annotated[
+        str | None,
+        typer.Option(
+            "--out", "-o", help="File to write the blob to, or - for stdout. Default: stdout."
+        ),
     ] = None,
     home: Home = None,
     json: Json = False,
@@ -135,6 +138,7 @@ def get(
     Example: meshd blob get bafkrei... --from gateway -o image.npy
     """
     cids.check(cid, InputError)
+    output = None if out is None or is_stdout(out, json=json, binary=True) else Path(out)
     screen = json or sys.stdout.isatty()
     if output is None and source is None and screen:
         raise InputError("usage", "a blob is binary data; write it to a file with -o FILE")

@@ -14,6 +14,7 @@ import msgspec
 import typer
 
 from meshd.cli.model import Name
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import FAILED, Home, Json, format_count, write_file
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import (
@@ -80,12 +81,13 @@ Window = Annotated[
     ),
 ]
 Output = Annotated[
-    Path | None,
+    str | None,
     typer.Option(
         "--out",
         "-o",
         help="Write the outputs of all frames to this .npz, .json or .csv file. With --stream, it "
-        "also has the frame number of each row, and is written even if the stream fails.",
+        "also has the frame number of each row, and is written even if the stream fails. "
+        "Give - for stdout, which gets the .npz file.",
     ),
 ]
 Prompt = Annotated[
@@ -143,7 +145,8 @@ def infer(
         return _chat(client, model, text or "", max_tokens, temperature, json)
     if prompt is not None or not (input_ or stream):
         raise InputError("usage", f"{model} takes arrays: give --input FILE, or --stream for stdin")
-    if output is not None and output.suffix.lower() not in (".npz", ".json", ".csv"):
+    is_file = output is not None and not is_stdout(output, json=json, binary=True)
+    if is_file and Path(output or "").suffix.lower() not in (".npz", ".json", ".csv"):
         raise InputError("usage", f"{output} must end in .npz, .json or .csv")
     from meshd.cli.frame_sources import frames_of  # imports NumPy
     from meshd.client import Mesh
@@ -202,7 +205,7 @@ class _Tally:
         return ", ".join([*parts, format_count(len(self._gaps_ms), "hand-over") + longest])
 
 
-def _show(answers: Iterable[Answer], output: Path | None, json: bool, *, is_stream: bool) -> None:
+def _show(answers: Iterable[Answer], output: str | None, json: bool, *, is_stream: bool) -> None:
     """Print or collect each response, and exit with a failure code if a frame was refused."""
     tally = _Tally()
     kept = list[dict[str, Any]]()
@@ -213,7 +216,7 @@ def _show(answers: Iterable[Answer], output: Path | None, json: bool, *, is_stre
             tally.add(answer)
             if json:
                 print_json(_as_json(answer, with_outputs=output is None))
-            elif answer.error is None and (output is None or not is_stream):
+            elif answer.error is None and (output is None or not (is_stream or is_stdout(output))):
                 shown = "  ".join(_brief(*each) for each in answer.outputs.items())
                 print_line(
                     f"{answer.number}  {answer.node}  {answer.round_trip_ms:.1f} ms  {shown}"
@@ -251,7 +254,7 @@ def _numbered(answer: Answer) -> dict[str, Any]:
 
 
 def _finish(
-    tally: _Tally, kept: list[dict[str, Any]], output: Path | None, *, is_stream: bool
+    tally: _Tally, kept: list[dict[str, Any]], output: str | None, *, is_stream: bool
 ) -> None:
     """Print the summary of a stream, and write the collected outputs to the `--out` file."""
     from meshd.cli.array_formats import format_outputs
@@ -259,8 +262,12 @@ def _finish(
 
     if is_stream:
         print_status(tally.summary())
-    if output is not None and kept:
-        write_file(output, format_outputs(map(as_npz, kept), output.suffix.lower()))
+    if is_stdout(output) and kept:
+        for chunk in format_outputs(map(as_npz, kept), ".npz"):
+            print_bytes(chunk)
+    elif output is not None and kept:
+        path = Path(output)
+        write_file(path, format_outputs(map(as_npz, kept), path.suffix.lower()))
         if is_stream:
             print_status(f"{output} has the outputs of {format_count(len(kept), 'frame')}")
     elif output is not None and is_stream:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, fields, is_dataclass
 from functools import wraps
 from inspect import Signature, signature
@@ -26,8 +28,39 @@ from meshd.cli.job import (
 from meshd.host.jobfiles.schema import Job
 from meshd.host.jobfiles.validate import setting_faults, work_faults
 from protocols.bounds import SLOTS_MAX, WORK_S_MAX
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 from protocols.jobspec import DEFAULT_PRIORITY, RETRIES, SHM_MB, Limits
+
+OPTION_OF_KEY = {
+    "deadline_s": "--deadline",
+    "limits.wall_s": "--deadline",
+    "limits.cores": "--cores",
+    "limits.memory_mb": "--memory",
+    "limits.output_mb": "--output-size",
+    "placement.nodes": "--on",
+    "placement.labels": "--label",
+    "placement.region": "--region",
+    "placement.region.place": "--region",
+    "placement.region.radius_km": "--radius-km",
+    "entrypoint": "--entrypoint",
+    "env": "--env",
+    "files": "--file",
+    "image": "--image",
+    "name": "--name",
+    "network": "--network",
+    "outputs_of": "--outputs-of",
+    "partial": "--partial",
+    "publish": "--publish",
+    "publish_copies": "--publish-copies",
+    "published": "--published",
+    "published_on": "--published-on",
+    "reuse": "--reuse",
+    "shards": "--shards",
+    "shm_mb": "--shm-size",
+    "speculate": "--speculate",
+    "user": "--user",
+}
+"""The option that sets each key of a job file which an error message may name."""
 
 Texts = list[str] | None
 
@@ -112,7 +145,16 @@ Shards = Annotated[
     ),
 ]
 Deadline = Annotated[
-    str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
+    str,
+    typer.Option(
+        "--deadline", help="Time limit for the job, such as 90s or 5m. --timeout means the same."
+    ),
+]
+Detach = Annotated[
+    bool,
+    typer.Option(
+        "--detach", "-d", help="Print the job's id and return without waiting for its output."
+    ),
 ]
 Stdin = Annotated[
     bool,
@@ -293,6 +335,7 @@ class JobOptions:
     priority: Priority = DEFAULT_PRIORITY
     title: Title = None
     name: JobId = None
+    detach: Detach = False
 
     def to_keys(self) -> dict[str, Any]:
         """Return the keys of a job file, or raise "usage" if the options conflict."""
@@ -358,11 +401,43 @@ def _checked(**keys: Any) -> dict[str, Any]:
     faults = (*setting_faults(job), *work_faults(job, "none"))
     # An invalid prefix is no conflict. Like any invalid value, it gets "bad-job-file" later.
     if message := "; ".join(text for key, text in faults if key != "publish"):
-        for key in keys:
-            option = "--shm-size" if key == "shm_mb" else f"--{key.replace('_', '-')}"
-            message = message.replace(repr(key), option)
-        raise InputError("usage", message)
+        raise InputError("usage", _with_option_names(message))
     return keys
+
+
+@contextmanager
+def naming_options(keys: dict[str, Any]) -> Iterator[None]:
+    """Reword an error about a job with these keys, so that it names the options that set them."""
+    try:
+        yield
+    except MeshError as error:
+        error.message = _with_option_names(error.message, frozenset(_texts_in(keys)))
+        raise
+
+
+def _with_option_names(message: str, typed: frozenset[str] = frozenset()) -> str:
+    """Replace the keys of a job file in a message, except those that the user `typed` as values.
+
+    A key is recognised in quotes, as the subject of a fault, or by the name of its table.
+    """
+
+    def option(found: re.Match[str]) -> str:
+        key = found[0].strip("'")
+        return found[0] if key in typed else OPTION_OF_KEY.get(key, found[0])
+
+    key = r"'\w+'|(?<=^the job: )\w+(?=[:\[])|(?<=[ (])(limits|placement)(\.\w+)+"
+    lines = (re.sub(key, option, line) for line in message.split("\n"))
+    lines = (re.sub(r"(?<=^the job: )env\.", "--env ", line) for line in lines)
+    return "\n".join(dict.fromkeys(lines))  # --deadline sets two keys, which have the same fault.
+
+
+def _texts_in(value: object) -> Iterator[str]:
+    """Yield the strings among the values of nested tables and lists."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _texts_in(each)
 
 
 def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict[str, float]:

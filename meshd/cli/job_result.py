@@ -18,6 +18,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.job import JobName
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
     Home,
@@ -47,8 +48,8 @@ Output = Annotated[
     typer.Option(
         "--out",
         "-o",
-        help="File to write the combined results to, or FOLDER/ (with the slash) for one "
-        "file per shard. Default: stdout.",
+        help="File to write the combined results to, - for stdout, or FOLDER/ (with the slash) "
+        "for one file per shard. Default: stdout.",
     ),
 ]
 Outputs = Annotated[
@@ -88,6 +89,7 @@ def result(
 
     Example: meshd job result 3f2a -o labels.csv
     """
+    to_stdout = is_stdout(output, json=json)
     client = Client(home)
     answer = client.outputs(job, partial=partial)
     rows = [row | {"number": number} for number, row in enumerate(answer) if row["cid"]]
@@ -107,7 +109,7 @@ def result(
         raise MeshError("not-finished", f"no shard of {job} has a result")
     elif output is None and (published := _published(client, job, rows)) is not None:
         _print_published(job, published)
-    elif output is None:
+    elif output is None or to_stdout:
         _print(_joined(client, rows, ""))
     else:
         with working(f"writing {output}"):

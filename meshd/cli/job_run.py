@@ -30,13 +30,14 @@ from meshd.cli.job_options import (
     JobOptions,
     ShardOptions,
     Texts,
+    naming_options,
     program_keys,
     with_option_groups,
 )
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.job_words import followed_log
-from meshd.cli.output import Home, Json, format_count
+from meshd.cli.output import Home, Json, format_count, print_result
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
@@ -126,7 +127,7 @@ def run(
     keys |= {"partial": True} if partial else {}
     keys = _with_predecessor(keys, outputs_of, stdin=job.stdin, gather=gather)
     submission = Submission.from_options(job.name, strict, strict_timeout)
-    run_job(Client(home), keys, submission, stdin=job.stdin, json=json)
+    run_job(Client(home), keys, submission, job, json=json)
 
 
 def _with_published(
@@ -157,14 +158,20 @@ def run_job(
     client: Client,
     keys: dict[str, Any],
     submission: Submission,
+    options: JobOptions,
     *,
-    stdin: bool,
     json: bool,
     complete: Completion = None,
 ) -> None:
-    """Submit the job that these keys of a job file describe, and print its output."""
-    job, live = (_submit_stdin if stdin else _submit)(client, keys, submission, complete)
-    _await(client, job, live=live, json=json)
+    """Submit the job that these keys of a job file describe, and print its output or its id."""
+    submit = _submit_stdin if options.stdin else _submit
+    with naming_options(keys):
+        accepted, live = submit(client, keys, submission, complete)
+    if options.detach:
+        print_result(accepted, accepted["job"], json)
+        print_status(f"accepted; follow it with: meshd job watch {accepted['job']}")
+    else:
+        _await(client, accepted["job"], live=live, json=json)
 
 
 def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, Any]:
@@ -194,7 +201,7 @@ def _check_stray_options(command: list[str]) -> None:
     for -e and -f, so those only get a warning.
 
     Raises:
-        InputError: "usage" if -i follows the program's name.
+        InputError: "usage" if -i, -d or --timeout follows the program's name.
     """
     words = list(takewhile("--".__ne__, sys.argv))
     words = words[words.index("run") + 1 :] if "run" in words else []
@@ -202,7 +209,7 @@ def _check_stray_options(command: list[str]) -> None:
         return
     for word in words[words.index(command[0]) :]:
         advice = f"to pass it to {command[0]}, write: meshd job run -- {command[0]} ..."
-        if word.startswith("-i"):
+        if word.startswith(("-i", "-d", "--detach", "--timeout")):
             raise InputError("usage", f"{word} after the program's name is ambiguous; {advice}")
         if word.startswith(("-e", "-f", "--user", "--network")):
             print_warning(f"{word} is taken as an option of meshd; {advice}")
@@ -210,7 +217,7 @@ def _check_stray_options(command: list[str]) -> None:
 
 def _submit_stdin(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
-) -> tuple[str, bool]:
+) -> tuple[dict[str, Any], bool]:
     """Submit a job as `_submit` does, with standard input as its input.
 
     No shard is left without a line, since programs such as grep fail on an empty input.
@@ -230,8 +237,8 @@ def _submit_stdin(
 
 def _submit(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
-) -> tuple[str, bool]:
-    """Submit a job built from job file keys, and return its id and whether its output is live."""
+) -> tuple[dict[str, Any], bool]:
+    """Submit a job with these keys, and return the daemon's answer and whether output is live."""
     keys = with_possible_time_limit(client, keys)
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(ParsedDocument(keys), Path(), "the job", title)
@@ -251,11 +258,11 @@ def _submit(
     if prints_result and all(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):
-        built.spec["live_output"] = True
-    job = send_job(client, built, submission)["job"]
+        built.spec["live_output"] = True  # With --detach too, so that its --id names the same job.
+    accepted = send_job(client, built, submission)
     if "input" not in keys:
         note_unread_stdin()
-    return job, "live_output" in built.spec
+    return accepted, "live_output" in built.spec
 
 
 def _await(client: Client, job: str, *, live: bool, json: bool) -> None:

@@ -61,6 +61,12 @@ OLD_OPTIONS = {
 Every one of these options takes a value.
 """
 
+SYNONYMS = {
+    "meshd run": {"--timeout": "--deadline"},
+    "meshd job run": {"--timeout": "--deadline"},
+}
+"""Names that other tools give to an option. They are translated as `OLD_OPTIONS` are."""
+
 UNITS = {"--minutes": "m", "--hours": "h", "--days": "d"}
 """The unit of each old option that takes a bare number where today's option takes a duration."""
 
@@ -81,7 +87,7 @@ def respell_options(command: str, words: Sequence[str], with_value: Collection[s
     Args:
         with_value: The command's options that take a value.
     """
-    renamed = OLD_OPTIONS.get(command, {})
+    renamed = OLD_OPTIONS.get(command, {}) | SYNONYMS.get(command, {})
     respelled: list[str] = []
     rest = iter(words)
     for word in rest:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 import msgspec
 import typer
 
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
     Json,
@@ -28,7 +29,7 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
-from meshd.host.adapters.terminal import print_json, print_line, print_status
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
 from protocols.types import MINUTE, Duration, Instant, NodeId
@@ -87,11 +88,12 @@ Lifetime: TypeAlias = Annotated[
     str, typer.Option("--lifetime", help="Lifetime of the certificate, such as 90d; at most 3650d.")
 ]
 CertificateFile: TypeAlias = Annotated[
-    Path | None,
+    str | None,
     typer.Option(
         "--out",
         "-o",
-        help="File to write the certificate to. Default: NODE.cert, named after the node's id.",
+        help="File to write the certificate to, or - for stdout. Default: NODE.cert, named "
+        "after the node's id.",
     ),
 ]
 
@@ -178,9 +180,14 @@ def sign(
     from meshd.orbits.sky.timescale import format_time
 
     node = node_in(words)
+    to_stdout = is_stdout(out, json=json)
     with CertificateAuthority.locked(folder_of(operator)) as authority:
         record, issued = authority.certify(node, site, tuple(role or ()), *validity(at, lifetime))
-    path = out or Path(f"{node}.cert")
+    if to_stdout:
+        print_bytes(certificate_text(record).encode())
+        print_status(f"serial {issued.serial}, valid until {format_time(issued.not_after)}")
+        return
+    path = Path(f"{node}.cert" if out is None else out)
     write_file(path, [certificate_text(record).encode()])
     facts = {"node": node, "serial": issued.serial, "site": site}
     facts["until"] = format_time(issued.not_after)

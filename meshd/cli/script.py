@@ -101,9 +101,7 @@ def run(
         job.spec["python"] = _choose_python(client, job.spec["placement"], header, python)
         add_requirements(client, job, [*header.dependencies, *(packages or ())], warn=print_warning)
 
-    job_run.run_job(
-        client, keys, Submission(options.name), stdin=options.stdin, json=json, complete=complete
-    )
+    job_run.run_job(client, keys, Submission(options.name), options, json=json, complete=complete)
 
 
 def _read_script(script: Path) -> bytes:

@@ -14,6 +14,7 @@ import typer
 
 from meshd.base.escaping import for_sheet
 from meshd.base.names import fold
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, format_count, write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
@@ -46,8 +47,8 @@ class TerminalRow(NamedTuple):
 
 
 Out = Annotated[
-    Path | None,
-    typer.Option("--out", "-o", help="Stations file to write. Default: standard output."),
+    str | None,
+    typer.Option("--out", "-o", help="Stations file to write, or - for stdout. Default: stdout."),
 ]
 
 
@@ -80,6 +81,7 @@ def terminals(
         Terminal,
     )
 
+    path = None if out is None or is_stdout(out, json=json) else Path(out)
     with ProgressLine() as progress:
         account = StarlinkAccount(url, client_id.strip(), _secret(secret_file), progress.show)
         dishes = account.list_all("user-terminals", Terminal)
@@ -91,13 +93,13 @@ def terminals(
         print_warning(f"left out {format_count(count, 'terminal')} {reason}, such as {example}")
     if not rows:
         raise MeshError("starlink-api", "the account has no terminal with a service address")
-    if out:
-        write_file(out, [_table(rows)])
+    if path:
+        write_file(path, [_table(rows)])
         print_status(f"Wrote {format_count(len(rows), 'station')}. Use: --stations {out}")
     if json:
         left_out = [{"terminal_id": key, "reason": why} for key, why in unplaced.items()]
         print_json({"stations": [row._asdict() for row in rows], "left_out": left_out})
-    elif not out:
+    elif not path:
         print_bytes(_table(rows))
 
 

@@ -10,6 +10,7 @@ import typer
 
 from meshd.base.distribution import installed_version
 from meshd.base.names import some_names
+from meshd.cli.event_kinds import EVENT_KINDS, check_event_kind
 from meshd.cli.job_words import speed_column
 from meshd.cli.output import (
     Columns,
@@ -394,7 +395,12 @@ def events(
 
     Example: meshd events -f --only link-up --only link-down
     """
-    for row in Client(home).lines(events_path(follow)):
+    client = Client(home)
+    if unlisted := sorted(set(only or ()) - EVENT_KINDS):
+        recent = {row["event"] for row in client.lines(events_path(follow=False))}
+        for kind in unlisted:
+            check_event_kind(kind, recent)
+    for row in client.lines(events_path(follow)):
         if only and row["event"] not in only:
             continue
         if json:

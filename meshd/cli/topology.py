@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from meshd.base.intake.places import split_places
+from meshd.cli.out_option import is_stdout, printed_file
 from meshd.cli.output import (
     Antennas,
     Columns,
@@ -52,8 +54,12 @@ Span = Annotated[
     str, typer.Option("--for", help="Length of the period to analyse, such as 90s, 20m or 2h.")
 ]
 Save = Annotated[
-    Path | None,
-    typer.Option("--out", "-o", help="Save the contact plan to this file, for a later --against."),
+    str | None,
+    typer.Option(
+        "--out",
+        "-o",
+        help="Save the contact plan to this file, or - for stdout, for a later --against.",
+    ),
 ]
 
 
@@ -86,11 +92,14 @@ def topology(
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)
     places = split_places(stations)
-    answer = offline_topology(source, rules, (start, duration), places, save, against)
-    if json:
-        print_json(answer)
-    else:
-        _print_answer(answer)
+    to_stdout = is_stdout(save, json=json, binary=True)
+    named = None if save is None else Path(save)
+    with printed_file(".plan") if to_stdout else nullcontext(named) as path:
+        answer = offline_topology(source, rules, (start, duration), places, path, against)
+        if json:
+            print_json(answer)
+        else:
+            _print_answer(answer)
 
 
 def _print_answer(answer: dict[str, Any]) -> None:

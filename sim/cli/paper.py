@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
+from meshd.cli.out_option import is_stdout, printed_file
 from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError
@@ -23,9 +24,11 @@ from sim.cli.studies import Out, format_value, start_study
 
 Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
 FigureFiles = Annotated[
-    list[Path],
+    list[str],
     typer.Option(
-        "--out", "-o", help="File to write the figure to: .pdf, .svg or .png. Repeatable."
+        "--out",
+        "-o",
+        help="File to write the figure to: .pdf, .svg or .png, or - for stdout as SVG. Repeatable.",
     ),
 ]
 CdfColumn = Annotated[
@@ -95,8 +98,14 @@ def figure(
             drawn = loaded.sweep(metric, x=by)
         else:
             drawn = loaded.cdf(cdf or "latency_ms", by=by, after_s=after)
-        replace(drawn, width_in=width).save(*out)
-    print_line(*out)
+        drawn = replace(drawn, width_in=width)
+        files = [Path(each) for each in out if not is_stdout(each)]
+        if len(files) < len(out):
+            with printed_file(".svg") as path:
+                drawn.save(*files, path)
+        else:
+            drawn.save(*files)
+            print_line(*files)
 
 
 # --- meshsim reproduce ----------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from meshd.cli.out_option import is_stdout, printed_file
 from meshd.host.adapters.terminal import print_line, working
 from sim.cli.output import EXIT_USAGE, fail, print_warnings
 from sim.report.run_folder import REPORT_FILE, read_run
@@ -27,11 +28,12 @@ def plot(
         ),
     ] = "",
     out: Annotated[
-        Path | None,
+        str | None,
         typer.Option(
             "--out",
             "-o",
-            help="File to write: .html for the report; .svg, .png or .pdf for a plot. Default: "
+            help="File to write: .html for the report; .svg, .png or .pdf for a plot. Give "
+            "- for stdout, which gets HTML or SVG. Default: "
             "report.html in the folder, or FIGURE.svg in the current directory.",
         ),
     ] = None,
@@ -46,8 +48,14 @@ def plot(
     Example: meshsim plot runs/quickstart-heap-1 --figure latency --out latency.png
     """
     try:
-        with working("drawing"):
-            print_line(_draw(folder, figure, out))
+        if is_stdout(out):
+            with printed_file(".svg" if figure else ".html") as path, working("drawing"):
+                _draw(folder, figure, path)
+        else:
+            with working("drawing"):
+                print_line(_draw(folder, figure, None if out is None else Path(out)))
+    except BrokenPipeError:
+        raise  # The reader has had enough, which needs no message.
     except OSError as error:
         fail(f"cannot write {error.filename}: {error.strerror}", EXIT_USAGE)
 

@@ -12,6 +12,7 @@ from typing import Annotated
 import typer
 
 from meshd.base.names import some_names
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, print_fields, write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
@@ -101,9 +102,11 @@ FailingScenario = Annotated[
 ]
 FailingSeed = Annotated[int, typer.Option(help="Random seed with which the scenario fails.")]
 ShrunkFile = Annotated[
-    Path | None,
+    str | None,
     typer.Option(
-        "--out", "-o", help="File to write the reduced scenario to. Default: shrunk-SEED.toml."
+        "--out",
+        "-o",
+        help="File to write the reduced scenario to, or - for stdout. Default: shrunk-SEED.toml.",
     ),
 ]
 
@@ -210,16 +213,18 @@ def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkF
     result = run_scenario(original, seed, folder)
     if not result.violated:
         fail(f"no invariant breaks under seed {seed}", EXIT_UNMET)
-    print_line(f"broken: {result.details}")
-    shrinker = Shrinker(
-        original, seed, result.violated, folder, lambda step: print_line(f"  {step}")
-    )
+    report = print_status if is_stdout(out) else print_line
+    report(f"broken: {result.details}")
+    shrinker = Shrinker(original, seed, result.violated, folder, lambda step: report(f"  {step}"))
     try:
         smallest = shrinker.run()
     except KeyboardInterrupt:
         smallest = shrinker.scenario
-    path = out or Path(f"shrunk-{seed}.toml")
     text = to_toml(smallest).encode()
+    if is_stdout(out):
+        print_bytes(text)
+        return
+    path = Path(f"shrunk-{seed}.toml" if out is None else out)
     try:
         write_file(path, [text])
     except MeshError:

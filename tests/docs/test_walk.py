@@ -26,7 +26,7 @@ from meshd.host.adapters.compiler import compile_kernels, compile_lattice_kernel
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from sim.emulator.support import missing_support
 from tests import patience
-from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
+from tests.docs.blocks import BLOCKS, Block, Step, blocks_in
 
 PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
 IN_CI = (
@@ -225,12 +225,11 @@ def masked(output: str) -> str:
 
 
 def run_shell(script: str, folder: Path) -> None:
-    """As in a checkout, with the commands on the PATH and the tests' source and kernel cache."""
-    home, checkout = folder / "home", folder / "checkout"
+    """Run a script in an empty folder, with the tests' commands, source and kernel cache."""
+    home = folder / "home"
+    work = folder / "work"
     home.mkdir()
-    checkout.mkdir()
-    for name in ("meshd", "sim"):
-        (checkout / name).symlink_to(ROOT / name)
+    work.mkdir()
     environment = {
         "HOME": str(home),
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -238,7 +237,7 @@ def run_shell(script: str, folder: Path) -> None:
     }
     environment |= {name: os.environ[name] for name in INHERITED if name in os.environ}
     shell = subprocess.Popen(
-        ["bash", "-c", script], cwd=checkout, env=environment, stdin=subprocess.DEVNULL
+        ["bash", "-c", script], cwd=work, env=environment, stdin=subprocess.DEVNULL
     )
     patience.communicate(shell, 180)
 

@@ -1,0 +1,60 @@
+"""Checks the kinds of events that `meshd events --only` is asked for."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from meshd.base.names import did_you_mean, nearest
+from meshd.host.adapters.terminal import print_warning
+from protocols.errors import InputError
+
+_NAMES = """
+    addresses-changed bad-version blob-damaged blob-failed blob-stored bootstrap-full cannot-listen
+    certificate-file-stale certificate-renewed clock-differs clock-jumped clock-reset clock-slowed
+    copies-surplus disconnected duplicate-key elements equivocation fault-ended fault-injected
+    file-expired file-lost file-refused file-skipped forged-source gossip-table-full internal job
+    job-cancelled job-ended job-exists job-forgotten job-removed kept-full letter-arrived
+    letter-kept letter-refused letter-settled link-down link-failed link-up listings-full missed
+    model-cancelled model-moved model-taken-over name-conflict node-cleared node-gone node-left
+    node-suspected not-exposed outputs-removed outputs-superseded outputs-withdrawn packet-arrived
+    packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
+    request-refused result-unfetched results-evicted results-expired revoked row-set-aside
+    service-answered service-exists service-stopped services-full sky-fetch-failed sky-mismatch
+    sky-not-followed sky-rules sky-versions-dropped sky-versions-full standing-ended
+    standing-expired standing-full standing-reset standing-result standing-result-lost
+    standing-state store-writable unknown-job
+"""
+"""The names in `EVENT_KINDS`, separated by white space."""
+
+EVENT_KINDS = frozenset(_NAMES.split())
+"""The kinds of events that have a fixed name. A daemon also reports errors under their codes."""
+
+LISTED_PREFIXES = ("job-", "link-", "node-")
+"""Prefixes for which `EVENT_KINDS` is complete, so that a guess such as "node-down" is refused."""
+
+TYPO_LIKENESS = 0.88
+"""Similarity to a known kind, from 0 to 1, from which a name counts as a misspelling of it."""
+
+
+def check_event_kind(kind: str, recent: Collection[str]) -> None:
+    """Refuse an unknown kind of event, or warn of it if it may be an error code.
+
+    Args:
+        kind: The value of `--only`.
+        recent: The kinds of the daemon's recent events, which may come from another release.
+
+    Raises:
+        InputError: "usage" if the kind is misspelt, or does not have the form of an error code.
+    """
+    known = sorted({*EVENT_KINDS, *recent})
+    if kind in known:
+        return
+    message = f"--only: {kind!r} is not a known kind of event"
+    hint = did_you_mean(kind, known, 3) or "; run meshd events to see the recent kinds"
+    is_typo = kind.startswith(LISTED_PREFIXES) or nearest(
+        kind, sorted(EVENT_KINDS), 1, TYPO_LIKENESS
+    )
+    if is_typo or not re.fullmatch(r"[a-z]+(-[a-z0-9]+)+", kind):
+        raise InputError("usage", message + hint)
+    print_warning(f"{message}, so it can only match an error with that code{hint}")
