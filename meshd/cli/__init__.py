@@ -262,7 +262,7 @@ GROUPS = {
         "job_ls.ls",
         "job.show",
         "job.watch",
-        "job.logs",
+        "job_logs.logs",
         "job.explain",
         "job.receipt",
         "job.cancel",

@@ -22,6 +22,7 @@ import typer
 from meshd.base.names import some_names
 from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_job, complete_node
+from meshd.cli.job_failures import with_failed_shard
 from meshd.cli.job_ls import describe_status
 from meshd.cli.job_words import (
     REASSIGNMENTS,
@@ -30,11 +31,13 @@ from meshd.cli.job_words import (
     describe_counts,
     describe_pass,
     describe_phase,
+    describe_run_time,
     describe_shard_wait,
     describe_traffic,
     describe_trouble,
     describe_wait,
     shard_name,
+    with_runs,
 )
 from meshd.cli.output import (
     JOB_FAILED,
@@ -387,7 +390,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
     Example: meshd job show 3f2a
     """
     client = Client(home)
-    answer = client.get(job_path(job))
+    answer = with_runs(client, client.get(job_path(job)))
     if json:
         print_json(answer)
         return
@@ -434,7 +437,7 @@ def _print_shards(answer: dict[str, Any]) -> None:
         "STAGE": lambda row: row["stage"] or None,
         "PHASE": lambda row: describe_phase(row, answer),
         "NODE": "holder_name",
-        "RUN TIME": lambda row: f"{row['wall_ms'] / 1e3:.3f} s",
+        "RUN TIME": describe_run_time,
         "REASSIGNED": _reassignments,
         "FAILED": "failures",
         **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
@@ -491,7 +494,7 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         typer.Exit: Raised in place of "job-failed" with `json`.
     """
     state: dict[str, Any] = {}
-    reported: set[str] = set()
+    reported: dict[str, str] = {}
     try:
         with _job_progress(silent=json) as show_progress:
             for index, state in enumerate(client.lines(job_path(job, "/events"))):
@@ -514,6 +517,8 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
     if json and quiet:
         print_json(state)
     if state["status"] != "completed":
+        if state.get("failed"):
+            state = with_failed_shard(client.get(job_path(job)), "\n".join(reported.values()))
         if not json:
             raise job_failure(state)
         # The job's state on stdout already has the reason, so no JSON error object follows it.
@@ -525,36 +530,38 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         print_status(f"results at {state['sink_name']}; on that node: {command}")
 
 
-def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
+def _report_stall(job: dict[str, Any], reported: dict[str, str]) -> None:
     """Print why a shard failed or why no node is working on the job, once per distinct reason.
 
-    `reported` holds the reasons that have been printed so far, and is updated.
+    `reported` maps each reason that has been printed so far to its message, and is updated. The
+    failure that ends a job is left to the job's error.
     """
     failure = job.get("event_message", "")
     if (
         failure
+        and job["status"] == "running"
         and len(reported) < REASONS_MAX
         and (key := re.sub(r"\d+", "", failure)) not in reported
     ):
-        reported.add(key)
+        reported[key] = failure
         text = f"shard {job['shard']} failed on {job['node_name']}: {failure}"
         print_status(*_indented(text))
     is_waiting = not job["counts"]["held"] or job.get("sink_failover_at")
     stalled = job["status"] == "running" and is_waiting
     reason = re.sub(r"\d+", "", job["message"])  # Messages that differ only in numbers count once.
     if stalled and reason and reason not in reported:
-        reported.add(reason)
+        reported[reason] = job["message"]
         print_status(*_indented(f"{job['job']} is stalled: {job['message']}"))
 
 
-def _report_wait(job: dict[str, Any], reported: set[str]) -> None:
+def _report_wait(job: dict[str, Any], reported: dict[str, str]) -> None:
     """Print what a job that makes no progress waits for, once per reason in `reported`."""
     wait = job.get("wait")
     if not wait or job["event"] != "now" or (wait["reason"] == "node" and job["message"]):
         return
     reason = f"waits for {wait['reason']}, {wait['after_deadline']}"
     if reason not in reported:
-        reported.add(reason)
+        reported[reason] = wait["message"]
         print_status(f"{job['job']} {wait['message']}")
 
 
@@ -570,6 +577,7 @@ def job_failure(job: dict[str, Any]) -> MeshError:
     lines = [
         *_indented(f"{name} failed ({job['code']}){reason}"),
         f"{done}; each shard: meshd job show {name}",
+        f"what the shards wrote: meshd job logs {name}",
         f"the results so far: meshd job result {name} --partial",
         f"to run the rest again: meshd job retry {name}",
     ]
@@ -624,39 +632,6 @@ def _activity(state: dict[str, Any]) -> str:
         case "replaced":
             return f"shard {state['shard']} reassigned: {state['event_code']}"
     return describe_counts(state)
-
-
-def logs(
-    job: JobName,
-    follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Keep printing new output until the job ends.")
-    ] = False,
-    shard: Annotated[
-        int | None,
-        typer.Option(
-            "--shard",
-            min=0,
-            help="Show only the shard with this index, counted from 0. Default: all shards.",
-        ),
-    ] = None,
-    home: Home = None,
-    json: Json = False,
-) -> None:
-    """Print what a job's shards wrote to stderr.
-
-    The daemon keeps the last 64 KB that it has received since it started.
-
-    Example: meshd job logs -f 3f2a
-    """
-    path = job_path(job, f"/logs?follow={'yes' if follow else 'no'}")
-    for row in Client(home).lines(path):
-        if shard is not None and row["shard"] != shard:
-            continue
-        if json:
-            print_json(row)
-            continue
-        for line in row["text"].expandtabs().splitlines():
-            print_line(f"{row['at']} {row['node_name']} shard {shard_name(row)}: {line}")
 
 
 CANDIDATES_SHOWN = 12

@@ -24,6 +24,7 @@ from meshd.cli.job import (
     send_job,
     wait_for_job,
 )
+from meshd.cli.job_failures import RetryFilter, with_failed_shard
 from meshd.cli.job_options import (
     Command,
     ContainerOptions,
@@ -285,10 +286,11 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     complete.
     """
     shown = b""
+    log = RetryFilter()
     for row in followed_log(client, job, live=live):
         offset = row.get("stdout_offset")
         if offset is None:
-            print_status(*row["text"].expandtabs().splitlines())
+            print_status(*log.fresh(row).expandtabs().splitlines())
         elif offset <= len(shown):
             new = row["text"].encode("latin-1", "replace")[len(shown) - offset :]
             print_bytes(new)
@@ -300,7 +302,7 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
         with suppress(MeshError):  # The job's own error matters more.
             if not shown:
                 _print_outputs(client, client.outputs(job, partial=True))
-        raise job_failure(state)
+        raise job_failure(with_failed_shard(state, log.recent + shown.decode(errors="replace")))
     rows = client.outputs(job)
     mention_out_files(job, rows)
     if not shown:

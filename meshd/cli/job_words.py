@@ -46,7 +46,37 @@ def describe_phase(shard: dict[str, Any], job: dict[str, Any]) -> str:
         return str(shard["phase"])
     if job["status"] != "running":
         return "stopped"
+    if shard.get("run"):
+        return str(shard["run"]["state"])
     return "unfinished" if job.get("led_by") else str(shard["phase"])
+
+
+def describe_run_time(shard: dict[str, Any]) -> str | None:
+    """Return how long a shard has run, or None if it has not begun or that is unknown."""
+    if shard["phase"] in PHASES_WITH_RESULT:
+        return f"{shard['wall_ms'] / 1e3:.3f} s"
+    wall_ms = (shard.get("run") or shard)["wall_ms"]
+    return f"{wall_ms / 1e3:.3f} s" if wall_ms else None
+
+
+def with_runs(client: Client, job: dict[str, Any]) -> dict[str, Any]:
+    """Return a job's details, with the `run` that its node reports added to each held shard."""
+    held = [row for row in job["shard_list"] if row["phase"] == "held" and not row.get("failed")]
+    if not held:
+        return job
+    try:
+        answer = client.get(job_path(job.get("identity", job["job"]), "/runs"))
+    except MeshError as error:  # The job's status matters more than its runs.
+        answer = {"runs": [], "warnings": [f"its nodes were not asked: {error.message}"]}
+    runs = {_run_key(run, run["node"]): run for run in answer["runs"]}
+    for row in held:
+        row["run"] = runs.get(_run_key(row, row["holder"]))
+    return job | {"warnings": [*job.get("warnings", ()), *answer["warnings"]]}
+
+
+def _run_key(row: dict[str, Any], node: str) -> tuple[int, str | None]:
+    """Identify a run. Only a copy needs its node, and the holder may be a child job's host."""
+    return row["shard"], node if row["copy"] else None
 
 
 def describe_pass(shard: dict[str, Any]) -> str | None:

@@ -49,7 +49,8 @@ def test_a_failed_sweep_prints_its_good_points_and_can_be_retried(
     options = ("--home", str(mesh["bob"]), "--id", "sweep", "--keep-going", "--retries", "0")
     run = meshd("job", "run", *options, "--shards", "3", "--", "sh", "-c", script)
     assert (run.code, run.out) == (6, "point 1\npoint 2\n")
-    assert "exit code 1:\n  Trace\n    back\n" in run.err and "--partial" in run.err
+    assert "after 1 attempt, the command ended with exit code 1; its output is above" in run.err
+    assert run.err.count("Trace") == 1 and "Trace\n  back\n" in run.err and "--partial" in run.err
     (tmp_path / "fixed").touch()
     assert meshd("job", "retry", "swee", home=mesh["bob"]).code == 0
     assert meshd("job", "result", "swee", home=mesh["bob"]).out == "point 0\npoint 1\npoint 2\n"

@@ -1,0 +1,71 @@
+"""The command `meshd job logs`, which prints what a job's shards have written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli.job import JobName
+from meshd.cli.job_words import shard_name
+from meshd.cli.output import Home, Json
+from meshd.client.connection import Client, job_path
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
+from protocols.errors import MeshError
+
+
+def logs(
+    job: JobName,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new output until the job ends.")
+    ] = False,
+    shard: Annotated[
+        int | None,
+        typer.Option(
+            "--shard",
+            min=0,
+            help="Show only the shard with this index, counted from 0. Default: all shards.",
+        ),
+    ] = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Print the stderr of a job's shards, and the end of an unfinished shard's stdout.
+
+    The nodes of running and stopped shards are asked for the last 4,000 bytes of both streams. The
+    daemon keeps the last 64 KB of stderr that it has received since it started.
+
+    Example: meshd job logs -f 3f2a
+    """
+    for row in _entries(Client(home), job, shard, follow=follow):
+        if row["shard"] is None:
+            print_status(row["text"].rstrip())
+        elif json:
+            print_json(row)
+        else:
+            for line in _text(row).expandtabs().splitlines():
+                print_line(f"{row['at']} {row['node_name']} shard {shard_name(row)}: {line}")
+
+
+def _entries(
+    client: Client, job: str, shard: int | None, *, follow: bool
+) -> Iterator[dict[str, Any]]:
+    path = job_path(job, f"/logs?follow={'yes' if follow else 'no'}")
+    try:
+        yield from client.lines(f"{path}&tails=yes" + ("" if shard is None else f"&shard={shard}"))
+    except MeshError as error:
+        if error.code != "bad-request":  # A daemon of release 0.6.0 knows neither parameter.
+            raise
+        print_warning("the daemon runs an earlier release, which cannot ask for a shard's stdout")
+        yield from (row for row in client.lines(path) if shard in (None, row["shard"]))
+
+
+def _text(row: dict[str, Any]) -> str:
+    """Return the text of an entry. Live output comes as Latin-1, and may not be text at all."""
+    text: str = row["text"]
+    if row.get("stdout_offset") is None:
+        return text
+    if "\0" in text:
+        return f"[{len(text):,} bytes of binary output]"
+    return text.encode("latin-1", "replace").decode(errors="replace")
