@@ -156,9 +156,9 @@ def test_a_command_that_does_not_exist_is_noticed() -> None:
 
 @pytest.mark.parametrize("text", blocks_of("toml"))
 def test_files_are_valid(text: str, tmp_path: Path) -> None:
-    """A scenario has a question; the timeline of one stands for itself in a mesh of two."""
+    """The keys tell the kind of a file. A timeline alone is checked in a mesh of two."""
     document = tomllib.loads(text)
-    if "question" in document:
+    if {"question", "members", "duration"} & document.keys():
         parse_scenario(text)
     elif "timeline" in document:
         parse_scenario(f'name = "part"\nmembers = ["a", "b"]\n{text}')
