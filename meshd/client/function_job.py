@@ -13,18 +13,22 @@ import pickle
 import re
 import sys
 import zipfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
 from meshd.apps.executor.inheritance import interpreter_environment
+from meshd.apps.executor.job_pickles import JobPickles
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import pickled, stored_values
+from meshd.apps.executor.pickling import Pickled, stored_values
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
 from meshd.apps.executor.worker.batch import RESULTS_MAGIC
+from meshd.apps.executor.worker.definitions import load_results
 from meshd.apps.executor.worker.frames import PACKAGE
 from meshd.apps.executor.worker.importer import ModuleReply
 from meshd.base.python_version import python_version
@@ -40,6 +44,12 @@ SHARDS = 32
 
 OUTPUT_MB = 256
 """Default limit on the pickled results of one batch, in mebibytes."""
+
+REMEMBERED_JOBS_MAX = 4_096
+"""Maximum number of jobs for which a program remembers which of several equal classes they use."""
+
+_SUBMITTED: deque[tuple[str, WeakValueDictionary[str, Any]]] = deque(maxlen=REMEMBERED_JOBS_MAX)
+"""The id and the definitions of each job that this process has submitted, oldest first."""
 
 _FUNCTION_FILE = "meshd-function.pyz"
 """The name of the zip application with the function and the caller's modules."""
@@ -91,27 +101,34 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     name = str(getattr(job.function, "__name__", "function"))[:128]
     parsed = check_generated_job(keys, folder, "the job", name)
     built = build(parsed)
-    pickles = [_pickle(job.function, "function")]
+    pickler = JobPickles()
+    pickles = [_pickle(pickler.of_function, job.function, "function")]
     shards = built.spec["shards"]
     for number, shard in enumerate(shards):
         begin = len(items) * number // len(shards)
         end = len(items) * (number + 1) // len(shards)
-        pickles.append(_pickle(items[begin:end], "items"))
-        shard["input"] = built.blobs.add(Content.of(pickle.dumps((begin, pickles[-1]))))
+        pickles.append(_pickle(pickler.of_batch, items[begin:end], "items"))
+        shard["input"] = built.blobs.add(Content.of(pickles[-1]))
     for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, _application(pickles))):
         built.spec["files"].append({"path": path, "cid": built.blobs.add(Content.of(data))})
     if built.blobs.parts:
         built.spec["parts"] = built.blobs.parts
-    return built
+    return built._replace(definitions=pickler.tokens())
 
 
-def values_in(outputs: Iterable[bytes]) -> list[Any]:
+def remember_definitions(id: str, built: BuiltJob) -> None:
+    """Make a submitted job's results use its own classes, even if a later job has equal ones."""
+    _SUBMITTED.append((id, WeakValueDictionary(built.definitions)))
+
+
+def values_in(outputs: Iterable[bytes], id: str = "") -> list[Any]:
     """Unpickle the outputs of a function's shards, and return its results in the items' order.
 
     Raises:
         InputError: "wrong-kind" if the outputs are not those of a function, or hold code for
             another version of Python, which could crash this one.
     """
+    own = dict(_SUBMITTED).get(id, WeakValueDictionary())
     values = []
     for output in outputs:
         head, _, body = output.partition(b"\n")
@@ -121,13 +138,13 @@ def values_in(outputs: Iterable[bytes]) -> list[Any]:
         if version != python_version() and b"cloudpickle" in body:
             message = f"the results hold functions or classes; read them with Python {version}"
             raise InputError("wrong-kind", message)
-        values += pickle.loads(body)
+        values += load_results(body, own)
     return values
 
 
-def _pickle(value: object, key: str) -> bytes:
+def _pickle(dump: Callable[[object], Pickled], value: object, key: str) -> bytes:
     try:
-        data, needs = pickled(value)
+        data, needs = dump(value)
     except (pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError) as error:
         raise InputError("bad-job-file", f"the job's {key} cannot be pickled: {error}") from error
     if len(needs) > len(stored_values(needs)):
@@ -160,17 +177,33 @@ def _modules_of(pickles: Sequence[bytes]) -> dict[str, ModuleReply]:
     patterns = {name: re.compile(name.encode() + rb"[.\x94]") for name in names}
     wanted = {name for name in names if any(map(patterns[name].search, pickles))}
     found: dict[str, ModuleReply] = {}
+    imported = set(sys.modules)
     while wanted:
         name = min(wanted)
         reply = found[name] = modules.source(name)
         if isinstance(reply, dict):
             sources = [text or b"" for key, (_, text) in reply.items() if key.endswith(".py")]
-            wanted.update(each for text in sources for each in _imports(text) if each in names)
+            imports = {each for text in sources for each in _imports(text) if each in names}
+            wanted |= imports
+            imported |= imports
             if name not in sys.modules and not reply.keys() & {f"{name}.py", f"{name}/__init__.py"}:
                 # Any string may match a folder's name, which is no reason to send the data in it.
                 found[name] = {key: reply[key] for key in reply if key.endswith((".py", "/"))}
         wanted.difference_update(found)
-    return found
+    return {name: reply for name, reply in found.items() if name in imported or _has_code(reply)}
+
+
+def _has_code(reply: ModuleReply) -> bool:
+    """Return whether a module has Python source other than the running script.
+
+    A pickle names the script's file, and an item may name a folder of data. Sending those would
+    change the key of every shard with each edit of the script, and with each new folder.
+    """
+    if not isinstance(reply, dict):
+        return True
+    script = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
+    sources = (path for key, (path, _) in reply.items() if key.endswith(".py"))
+    return any(Path(path).resolve() != script for path in sources)
 
 
 def _imports(source: bytes) -> Iterator[str]:

@@ -151,6 +151,10 @@ class Mesh(LinkCalls):
         accepted = submit_job(
             self._client, built, id, strict_s=strict_timeout_s if strict else None
         )
+        if built.definitions:
+            from meshd.client.function_job import remember_definitions  # imports cloudpickle
+
+            remember_definitions(str(accepted["job"]), built)
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         return str(accepted["job"])
@@ -321,7 +325,7 @@ class Mesh(LinkCalls):
         ended = self.wait(id)
         if ended["status"] == "failed" and ended["message"]:
             raise MeshError("job-failed", f"{id} failed ({ended['code']}): {ended['message']}")
-        return values_in(self.result(id))
+        return values_in(self.result(id), id)
 
     def outputs(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
         """Download the files that a job's programs wrote to `out/`, except `result` and `state`.

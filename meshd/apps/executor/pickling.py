@@ -95,9 +95,9 @@ def stored_values(needs: Iterable[Need]) -> list[StoredValue]:
     return [need for need in needs if isinstance(need, StoredValue)]
 
 
-def pickled(value: object) -> Pickled:
-    """Pickle a function or its arguments for a worker."""
-    file, pickler = _dump(value, None)
+def pickled(value: object, new_pickler: Callable[..., CallPickler] | None = None) -> Pickled:
+    """Pickle a function or its arguments for a worker, by default with a `CallPickler`."""
+    file, pickler = _dump(value, None, new_pickler or CallPickler)
     return Pickled(file.getvalue(), (*pickler.needs.values(), *pickler.arrays))
 
 
@@ -108,7 +108,7 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     arrays without copying them. `meshd/apps/executor/worker/state.py` reads it.
     """
     buffers: list[pickle.PickleBuffer] = []
-    file, pickler = _dump(value, buffers)
+    file, pickler = _dump(value, buffers, CallPickler)
     pieces = []
     for piece in (file.getbuffer(), *(buffer.raw() for buffer in buffers)):
         header = HEADER.pack(FrameKind.BLOB, len(piece)).ljust(ALIGNMENT, b"\0")
@@ -116,7 +116,9 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     return [piece for piece in pieces if piece], tuple(pickler.needs.values()), pickler.uses
 
 
-def _dump(value: object, buffers: list[Any] | None) -> tuple[io.BytesIO, _CallPickler]:
+def _dump(
+    value: object, buffers: list[Any] | None, new_pickler: Callable[..., CallPickler]
+) -> tuple[io.BytesIO, CallPickler]:
     """Pickle a value, with its buffers out of band if there is a list for them.
 
     A library's decorator may keep the dictionary of the script's globals, as pydantic's do. That
@@ -124,30 +126,34 @@ def _dump(value: object, buffers: list[Any] | None) -> tuple[io.BytesIO, _CallPi
     dictionary, so the pickle is begun again with that dictionary in its memo.
     """
     file = io.BytesIO()
-    pickler = _CallPickler(file, None if buffers is None else buffers.append)
+    pickler = new_pickler(file, None if buffers is None else buffers.append)
     try:
         pickler.dump(value)
         return file, pickler
     except _DecoratorFound as found:
         name = found.args[0]
     try:
-        return _dump_decorated(value, buffers, imports_globals=False)
+        return _dump_decorated(value, buffers, new_pickler, imports_globals=False)
     except (pickle.PicklingError, TypeError):
         try:
-            return _dump_decorated(value, buffers, imports_globals=True)
+            return _dump_decorated(value, buffers, new_pickler, imports_globals=True)
         except (pickle.PicklingError, TypeError) as error:
             error.add_note(f"If the decorator of {name} holds it, define {name} in a module.")
             raise error from None
 
 
 def _dump_decorated(
-    value: object, buffers: list[Any] | None, *, imports_globals: bool
-) -> tuple[io.BytesIO, _CallPickler]:
+    value: object,
+    buffers: list[Any] | None,
+    new_pickler: Callable[..., CallPickler],
+    *,
+    imports_globals: bool,
+) -> tuple[io.BytesIO, CallPickler]:
     file = io.BytesIO()
     file.write(_MEMOIZE_GLOBALS)
     if buffers is not None:
         buffers.clear()
-    pickler = _CallPickler(file, None if buffers is None else buffers.append)
+    pickler = new_pickler(file, None if buffers is None else buffers.append)
     script = vars(sys.modules["__main__"])
     pickler.memo = {id(script): (0, script)}
     pickler.has_globals = True
@@ -160,7 +166,7 @@ class _DecoratorFound(BaseException):
     """Ends a pickle at a function of the script that a library has decorated, and names it."""
 
 
-class _CallPickler(ScriptPickler):
+class CallPickler(ScriptPickler):
     """The caller's pickler, which also replaces each `StoredValue` with a lookup on the worker."""
 
     has_globals = False
@@ -199,7 +205,7 @@ class _CallPickler(ScriptPickler):
         shared = shared_array(array)
         if shared is None:
             return NotImplemented
-        copy = _Reduced(array.__reduce_ex__(self.proto))
+        copy = Reduced(array.__reduce_ex__(self.proto))
         if self._is_storing:
             return _Named(f"{PACKAGE}.shared_memory:read_only"), (copy,)
         self.arrays.append(shared)
@@ -236,8 +242,8 @@ def _reduce_shared_object(value: Any) -> Any:
 
 
 @dataclass(frozen=True, eq=False)
-class _Reduced:
-    """An object that has been reduced already."""
+class Reduced:
+    """This object is pickled as the result of `__reduce__` that it holds."""
 
     reduced: tuple[Any, ...]
 

@@ -47,6 +47,8 @@ class BuiltJob(NamedTuple):
     """The name of each shard's input file, or "" if it has none. Empty if no shard has one."""
     warnings: tuple[str, ...] = ()
     """The warnings about the job's published inputs, which are stored with it."""
+    definitions: tuple[tuple[str, object], ...] = ()
+    """The token of each Python class and function that the job carries, and the original."""
 
 
 def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None) -> BuiltJob:

@@ -23,6 +23,9 @@ from protocols.jobspec import FILE_PATH
 ARCHIVE_FILE = "files.tar"
 """Name of the one file that a stage is sent if its `files` travel as an archive."""
 
+_BYTECODE = "__pycache__"
+"""Name of Python's cache folders, which any import may rewrite. They are sent only if named."""
+
 
 def expand_wildcards(folder: Path, names: tuple[str, ...]) -> tuple[str, ...]:
     """Expand the wildcards in `names`, relative to `folder`, as a shell does.
@@ -74,11 +77,18 @@ def _matches(folder: Path, pattern: str) -> list[str]:
     matches = []
     files = 0
     for match in glob.iglob(pattern, root_dir=folder, recursive=True):  # noqa: PTH207
+        if _is_unnamed_bytecode(match, pattern):
+            continue
         matches.append(match)
         files += not (folder / match).is_dir()
         if files > SPLIT_SHARDS_MAX:
             break
     return sorted(matches)
+
+
+def _is_unnamed_bytecode(path: str, name: str) -> bool:
+    """Return whether a path is in Python's cache, which the name or pattern has not asked for."""
+    return _BYTECODE in path.split("/") and _BYTECODE not in name
 
 
 def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Entry], list[str]]:
@@ -105,6 +115,7 @@ def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Entry
         except ArchiveError as error:
             faults.append(error.message)
             continue
+        found = [entry for entry in found if not _is_unnamed_bytecode(entry.path, name)]
         found.sort(key=lambda entry: entry.path.split("/"))
         entries |= {entry.path: entry for entry in found}
     if len(entries) > ENTRIES_MAX:

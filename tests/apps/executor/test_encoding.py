@@ -91,7 +91,7 @@ def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(
     monkeypatch.chdir(tmp_path)
     for name in ("in", "out"):
         Path(name).mkdir()
-    Path("in/0").write_bytes(pickle.dumps((0, pickle.dumps([1, 2, 3]))))
+    Path("in/0").write_bytes(pickle.dumps([1, 2, 3]))
     with monkeypatch.context() as patch:
         patch.setattr(batch.os, "dup2", lambda *_: None)
         patch.setattr(batch.SCRIPT, "install", lambda: None)
@@ -143,10 +143,10 @@ def test_function_that_assigns_its_closure_is_not_reused() -> None:
 def test_every_run_of_a_script_pickles_its_function_alike() -> None:
     """A job is idempotent only if its second submission has the same content."""
     script = (
-        "from meshd.apps.executor.pickling import pickled\n"
+        "from meshd.apps.executor.job_pickles import JobPickles\n"
         "def double(n): return 2 * n\n"
         "def work(n): return double(n)\n"
-        "print(pickled(work).data.hex())"
+        "print(JobPickles().of_function(work).data.hex())"
     )
     first, second = (subprocess.check_output([sys.executable, "-c", script]) for _ in range(2))
     assert first == second

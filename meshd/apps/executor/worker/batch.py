@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import pickle
+import reprlib
 import sys
 import traceback
 from pathlib import Path
@@ -22,22 +23,34 @@ def main(function_pickle: bytes) -> None:
     """Read the batch from the shard's input, and write its results to `out/result`."""
     result = Path("out", "result").absolute()
     os.dup2(2, 1)  # What the function prints belongs in the job's log.
-    with Path("in", "0").open("rb") as file:
-        first, items = pickle.load(file)
+    items = Path("in", "0").read_bytes()
     SCRIPT.install()
-    function = SCRIPT.loads(function_pickle)
+    function = SCRIPT.loads(function_pickle, unpickle)
     values = []
-    for index, item in enumerate(SCRIPT.loads(items), first):
+    for index, item in enumerate(SCRIPT.loads(items, unpickle)):
         try:
             value = function(item)
             values.append(value if type(value) in PLAIN_TYPES else _Snapshot(value))
         except BaseException as error:  # noqa: BLE001 (even sys.exit(0) must fail the shard)
             sys.stdout.flush()
             traceback.print_exception(type(error), error, error.__traceback__)
-            sys.exit(f"the function failed on item {index}")
+            brief = reprlib.Repr()
+            brief.maxstring = 200
+            brief.maxother = 200
+            sys.exit(f"the function failed on item {index} of its batch: {brief.repr(item)}")
     with result.open("wb") as file:
         file.write(RESULTS_MAGIC + b"%d.%d\n" % sys.version_info[:2])
         pickle.dump(values, file, pickle.HIGHEST_PROTOCOL)
+
+
+def unpickle(data: bytes) -> Any:
+    """Load a job's function or items, in whose pickle each persistent id is the value itself."""
+    return _JobUnpickler(io.BytesIO(data)).load()
+
+
+class _JobUnpickler(pickle.Unpickler):
+    def persistent_load(self, pid: Any) -> Any:
+        return pid
 
 
 class _Snapshot:

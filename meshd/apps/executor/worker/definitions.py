@@ -10,15 +10,15 @@ import builtins
 import copyreg
 import enum
 import functools
-import itertools
 import pickle
 import sys
 import threading
 import uuid
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from types import BuiltinFunctionType, CellType, FunctionType
+from contextvars import ContextVar
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from .state import SCRIPT, VALUES, native_method, set_variable, variables_of
@@ -41,6 +41,9 @@ IDENTITIES: weakref.WeakKeyDictionary[Any, DefinitionId] = weakref.WeakKeyDictio
 _DEFINITIONS: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 """The definitions that this process has sent or received, by their tokens."""
 
+_PREFERRED: ContextVar[Mapping[str, Any]] = ContextVar("preferred definitions")
+"""The definitions of the job whose results this thread is loading, by their tokens."""
+
 _UNFINISHED: dict[int, Any] = {}
 """The definitions whose attributes have not all been loaded, by their ids."""
 
@@ -50,9 +53,6 @@ _CELLS: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _SENTINELS: dict[str, object] = {}
 """The one copy of each global of the script that is a plain `object()`."""
 
-_NUMBERS = itertools.count()
-"""The numbers in the tokens of the caller's functions."""
-
 _LOCK = threading.RLock()
 """Guards the creation of tokens and of definitions, since several threads submit and load."""
 
@@ -61,19 +61,29 @@ _COPIED_METACLASSES = ("typing", "typing_extensions")
 
 
 def token_of(definition: Any) -> str:
-    """Return the token of a class or a function, and give it one if it has none.
-
-    The caller numbers its functions, so that every run of a script submits the same job. All other
-    tokens are random.
-    """
+    """Return the token of a class or a function, and give it a random one if it has none."""
     with _LOCK:
         if (identity := IDENTITIES.get(definition)) is None:
-            is_numbered = not SCRIPT.is_installed and not isinstance(definition, type)
-            name = getattr(definition, "__qualname__", "")
-            token = f"{name}#{next(_NUMBERS)}" if is_numbered else uuid.uuid4().hex
+            token = uuid.uuid4().hex
             identity = IDENTITIES[definition] = DefinitionId(token, "")
             _DEFINITIONS[token] = definition
         return identity.token
+
+
+def add_alias(token: str, definition: Any) -> None:
+    """Make the token that a definition has in a job stand for it in results."""
+    with _LOCK:
+        token_of(definition)  # `IDENTITIES` must list all that has been sent.
+        _DEFINITIONS[token] = definition
+
+
+def load_results(data: bytes, own: Mapping[str, Any]) -> Any:
+    """Unpickle a job's results with its own definitions, whose tokens later jobs may share."""
+    previous = _PREFERRED.set(own)
+    try:
+        return pickle.loads(data)
+    finally:
+        _PREFERRED.reset(previous)
 
 
 def named_in(script: dict[str, Any], name: str) -> Any:
@@ -96,12 +106,12 @@ def find(token: str, name: str) -> Any:
 def _define(token: str, name: str, build: Callable[..., Any], *arguments: Any) -> Any:
     """Return the definition with this token, and build it if this process does not have it."""
     with _LOCK:
-        definition = _DEFINITIONS.get(token)
+        definition = _PREFERRED.get(_DEFINITIONS).get(token, _DEFINITIONS.get(token))
         if definition is None:
             definition = build(*arguments)
             _UNFINISHED[id(definition)] = definition
             if "#" in token and not SCRIPT.is_installed:
-                return definition  # Another program's job has returned it, and numbers repeat.
+                return definition  # Jobs up to release 0.6.0 have numbered tokens, which repeat.
             _DEFINITIONS[token] = definition
             IDENTITIES[definition] = DefinitionId(token, name)
         elif SCRIPT.is_loading_call and name and not IDENTITIES[definition].name:
@@ -164,13 +174,13 @@ def shared_cell(token: str) -> Any:
     return cell
 
 
-def make_function(token: str, name: str, code: bytes, names: Any, closure: Any) -> Any:
+def make_function(token: str, name: str, code: bytes | CodeType, names: Any, closure: Any) -> Any:
     """Return a function without its state.
 
     Args:
         token: Its token, or "" for a function that is always built anew.
         name: Its qualified name in the script, or "".
-        code: Its pickled code.
+        code: Its code, which may be pickled.
         names: A dictionary of its own globals, or else the `__package__` of the script.
         closure: Its cells, or None.
     """
@@ -178,9 +188,10 @@ def make_function(token: str, name: str, code: bytes, names: Any, closure: Any) 
         vars(SCRIPT.module)["__package__"] = names
         names = vars(SCRIPT.module)
     names.setdefault("__builtins__", vars(builtins))
+    loaded = _load_code(code) if isinstance(code, bytes) else code
     if not token:
-        return FunctionType(_load_code(code), names, None, None, closure)
-    return _define(token, name, FunctionType, _load_code(code), names, None, None, closure)
+        return FunctionType(loaded, names, None, None, closure)
+    return _define(token, name, FunctionType, loaded, names, None, None, closure)
 
 
 @functools.lru_cache(CODES_MAX)

@@ -18,7 +18,14 @@ import typing
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from types import CellType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
+from types import (
+    CellType,
+    CodeType,
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    ModuleType,
+)
 from typing import Any
 
 import cloudpickle
@@ -110,6 +117,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(file, pickle.HIGHEST_PROTOCOL, on_buffer)
         self._package = package
         self._script = script
+        self._token_of: Callable[[Any], str] = definitions.token_of
         self.uses = ScriptUses([], {})
         """The parts of the script that have been pickled so far."""
         self._imported: dict[int, tuple[Any, str]] = {}
@@ -178,7 +186,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         name = self._name_of(function)
         if self._is_reference(name):
-            return definitions.find, (definitions.token_of(function), name)
+            return definitions.find, (self._token_of(function), name)
         if type(function) is _CACHED or function.__code__ is _DISPATCHER.__code__:
             return self._reduce_wrapper(function, name)
         return self._reduce_function(function, name)
@@ -209,11 +217,11 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         }
         if is_lasting:
             self._lasting.update(map(id, contents.values()))
-        token = definitions.token_of(function) if is_lasting else ""
+        token = self._token_of(function) if is_lasting else ""
         attributes = {**variables_of(function), **_borrowed_parts(function)}
         labels = {label: slots[label] for label in _LABELS}
         state = (slots["_cloudpickle_submodules"], labels, attributes, contents, used)
-        arguments = (token, name, _pickled_code(code, id(code)), names, closure)
+        arguments = (token, name, self._code(code), names, closure)
         return definitions.make_function, arguments, state, None, None, definitions.finish_function
 
     def _cell(self, cell: CellType, function: Any, is_lasting: bool) -> object:
@@ -221,16 +229,22 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         if id(cell) not in self._cells:
             substitute: object = CellType()
             if is_lasting:
-                owner = _CELL_OWNERS.setdefault(id(cell), function)
-                index = [id(each) for each in owner.__closure__].index(id(cell))
-                token = f"{definitions.token_of(owner)}.{index}"
-                substitute = _Step(definitions.shared_cell, token)
+                substitute = _Step(definitions.shared_cell, self._cell_token(cell, function))
             self._cells[id(cell)] = (cell, substitute)
         return self._cells[id(cell)][1]
 
+    def _cell_token(self, cell: CellType, function: Any, /) -> str:
+        owner = _CELL_OWNERS.setdefault(id(cell), function)
+        index = [id(each) for each in owner.__closure__].index(id(cell))
+        return f"{self._token_of(owner)}.{index}"
+
+    def _code(self, code: CodeType) -> bytes | CodeType:
+        """Return code as a pickle of its own, which both processes cache between calls."""
+        return _pickled_code(code, id(code))
+
     def _reduce_wrapper(self, wrapper: Any, name: str) -> Any:
         """Reduce a function that `functools` has given a cache or a table of implementations."""
-        arguments = (definitions.token_of(wrapper), name, wrapper.__wrapped__)
+        arguments = (self._token_of(wrapper), name, wrapper.__wrapped__)
         attributes = {key: each for key, each in vars(wrapper).items() if key not in _WRAPPER_PARTS}
         attributes |= _borrowed_parts(wrapper)
         self._lasting.add(id(wrapper.__wrapped__))
@@ -257,17 +271,31 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         if not cls.__flags__ & _HEAP_TYPE:
             return super().reducer_override(cls)
         name = self._name_of(cls)
-        token = definitions.token_of(cls)
+        token = self._token_of(cls)
         if self._is_reference(name):
             return definitions.find, (token, name)
         body = {key: vars(cls)[key] for key in _HEADER if key in vars(cls)}
         body["__qualname__"] = cls.__qualname__
-        methods, data = _attributes_of(cls)
+        methods, data = self._attributes(cls)
         self._lasting.update(map(id, methods.values()))
         steps = (_Methods(definitions.fill, cls, methods), _EndOfMethods())
         state = (*steps, data, _registered(cls), copyreg.dispatch_table.get(cls))
         arguments = (token, name, type(cls), cls.__name__, cls.__bases__, body)
         return definitions.make_class, arguments, state, None, None, definitions.finish_class
+
+    def _attributes(self, cls: type) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return a class's methods and constants, and its other data, which may be instances."""
+        methods = {}
+        data = {}
+        for name, value in list(vars(cls).items()):
+            is_slot = type(value) in (MemberDescriptorType, GetSetDescriptorType)
+            if name in _NOT_SENT or (is_slot and value.__objclass__ is cls):
+                continue
+            if name.startswith("__") or _is_code(value):
+                methods[name] = value
+            else:
+                data[name] = value
+        return methods, data
 
     def _begin_methods(self, methods: _Methods) -> Any:
         # A class that occurs in its own base is reduced twice, but its state is pickled only once.
@@ -389,27 +417,13 @@ def _is_code(value: object) -> bool:
     return is_plain(value) or type(value) is ModuleType or hasattr(type(value), "__get__")
 
 
-def _attributes_of(cls: type) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return a class's methods and constants, and the other attributes, which may be instances."""
-    methods = {}
-    data = {}
-    for name, value in list(vars(cls).items()):
-        is_slot = type(value) in (MemberDescriptorType, GetSetDescriptorType)
-        if name in _NOT_SENT or (is_slot and value.__objclass__ is cls):
-            continue
-        if name.startswith("__") or _is_code(value):
-            methods[name] = value
-        else:
-            data[name] = value
-    return methods, data
-
-
 def _registered(cls: type) -> list[type]:
     """Return the virtual subclasses of an abstract base class."""
     if not isinstance(cls, abc.ABCMeta):
         return []
     references = abc._get_dump(cls)[0]  # type: ignore[attr-defined]
-    return [subclass for reference in references if (subclass := reference()) is not None]
+    found = [subclass for reference in references if (subclass := reference()) is not None]
+    return sorted(found, key=type.__repr__)
 
 
 def _native_arguments(base: Any, member: enum.Enum) -> tuple[Any, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 import sys
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from types import CellType, FunctionType, ModuleType, WrapperDescriptorType
 from typing import Any
@@ -177,11 +177,11 @@ class ScriptState:
         sys.modules["__main__"] = self.module
         self.is_installed = True
 
-    def loads(self, data: bytes) -> Any:
+    def loads(self, data: bytes, unpickle: Callable[[bytes], Any] = pickle.loads) -> Any:
         """Unpickle a function or its arguments, and assign the variables that come with them."""
         self.is_loading_call = True
         try:
-            return pickle.loads(data)
+            return unpickle(data)
         finally:
             self.is_loading_call = False
             if self._has_grown:

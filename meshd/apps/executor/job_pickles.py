@@ -1,0 +1,245 @@
+"""Pickles a job's function and items reproducibly, so that equal ones have equal content addresses.
+
+An ordinary pickle depends on its process: on the order of sets, on which equal strings are one
+object, and on random tokens. A shard's key hashes the very bytes that its worker loads, so a
+variation that is not removed here makes a shard run again, and never reuses a wrong result.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import io
+import marshal
+import pickle
+import re
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from types import CellType, CodeType, FunctionType
+from typing import Any, TypeAlias, TypeVar
+
+import cloudpickle
+
+from meshd.apps.executor.pickling import CallPickler, Pickled, Reduced, pickled
+from meshd.apps.executor.worker import definitions
+
+_COMPARED_PARTS = 256
+"""Number of objects inside a member of a set, and of bytes of an array, that decide its place."""
+
+_COMPARED_LEVELS = 2
+"""Number of levels of nested sets that decide a member's place, which also ends cycles."""
+
+_SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
+"""The immutable types that contain no other objects."""
+
+_KERNEL_FOLDER = re.compile(r".*/ipykernel_[0-9]+/")
+"""Pattern of the folder in the file name of a notebook's cell, which has a process id."""
+
+_Numbers: TypeAlias = dict[int, tuple[str, Any]]
+"""The token of each object by its id, together with the object, which keeps that id in use."""
+
+_SortKey: TypeAlias = list[tuple[str, Any]]
+"""The type and a comparable value of each object inside a member of a set."""
+
+
+class JobPickles:
+    """Pickles one job's function, and then its batches of items, each independently of the others.
+
+    The token of a class or function is a hash of its content. A result therefore has the caller's
+    own class even if an earlier run of the script computed it.
+    """
+
+    def __init__(self) -> None:
+        self._tokens: _Numbers = {}
+        self._cells: _Numbers = {}
+        self._seen: Counter[str] = Counter()
+
+    def of_function(self, function: object) -> Pickled:
+        """Pickle the job's function. Call this before `of_batch`."""
+        digest, reached = _content_hash(function)
+        # The functions that it uses share its hash, since each may reach the same large globals.
+        for _, definition in reached.values():
+            if not isinstance(definition, type):
+                self._add(definition, digest)
+        return pickled(function, partial(_CanonicalPickler, self._token_of, self._cells))
+
+    def of_batch(self, items: object) -> Pickled:
+        """Pickle the items of one shard."""
+        return pickled(items, partial(_CanonicalPickler, self._token_of, dict(self._cells)))
+
+    def tokens(self) -> tuple[tuple[str, object], ...]:
+        """Return each token in the pickles so far, with its class or function."""
+        return tuple(self._tokens.values())
+
+    def _token_of(self, definition: Any) -> str:
+        if id(definition) not in self._tokens:
+            try:
+                digest, _ = _content_hash(definition)
+            except (pickle.PicklingError, TypeError):  # Some parts of decorators cannot go alone.
+                digest = definitions.token_of(definition)
+            self._add(definition, digest)
+        return self._tokens[id(definition)][0]
+
+    def _add(self, definition: Any, digest: str) -> None:
+        """Give a definition its token. Those with the same hash are numbered, to stay distinct."""
+        token = f"{digest}-{self._seen[digest]}"
+        self._seen[digest] += 1
+        self._tokens[id(definition)] = (token, definition)
+        definitions.add_alias(token, definition)
+
+
+def _content_hash(value: object) -> tuple[str, _Numbers]:
+    """Return the hash of a value with all that it uses, and the definitions among that."""
+    reached: _Numbers = {}
+    data, _ = pickled(value, partial(_CanonicalPickler, partial(_number, reached), {}))
+    return blake2b(data, digest_size=16).hexdigest(), reached
+
+
+def _number(numbers: _Numbers, value: object) -> str:
+    """Number objects in the order of their first occurrence."""
+    return numbers.setdefault(id(value), (str(len(numbers)), value))[0]
+
+
+class _CanonicalPickler(CallPickler):
+    """A pickler that sorts sets, interns constants and takes its tokens from its caller.
+
+    `persistent_id` is the only hook that sees built-in types. Each id here is a substitute that
+    loads as the value itself, so the worker's `persistent_load` is the identity function.
+    """
+
+    def __init__(
+        self, token_of: Callable[[Any], str], cell_numbers: _Numbers, *arguments: Any
+    ) -> None:
+        super().__init__(*arguments)
+        self._token_of = token_of
+        self._cell_numbers = cell_numbers
+        self._interned: dict[type, dict[object, object]] = {str: {}, bytes: {}, tuple: {}}
+        self._substitutes: dict[int, tuple[object, object]] = {}
+        """The substitute of each tuple and set by its id, together with the original."""
+        self._order = _SetOrder()
+
+    def persistent_id(self, value: Any) -> object:
+        kind = type(value)
+        if kind is str or kind is bytes:
+            return self._interned[kind].setdefault(value, value)
+        if kind is tuple or kind is set or kind is frozenset:
+            if id(value) not in self._substitutes:
+                self._substitutes[id(value)] = (self._substitute(value), value)
+            return self._substitutes[id(value)][0]
+        return None
+
+    def _substitute(self, value: Any) -> object:
+        if type(value) is set:  # It is filled after its creation, since a member may refer to it.
+            return Reduced((set, (), self._order.members(value), None, None, set.update))
+        if type(value) is frozenset:  # In a cycle, a list of members would be used half filled.
+            return Reduced((frozenset, (tuple(self._order.members(value)),)))
+        if all(type(type(each)) is type and type(each) in _SCALARS for each in value):
+            # Unlike `==`, version 2 of `marshal` tells 1 from 1.0. It ignores identity too.
+            return self._interned[tuple].setdefault(marshal.dumps(value, 2), value)
+        return None
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = type(value)
+        if kind is CodeType:
+            name = _KERNEL_FOLDER.sub("ipykernel/", value.co_filename, count=1)
+            return self.dispatch_table[kind](value.replace(co_filename=name))
+        if kind is TypeVar:
+            build, arguments = self.dispatch_table[kind](value)
+            if build is not getattr:  # The last argument is cloudpickle's random token.
+                return build, (*arguments[:-1], self._token_of(value))
+        if _is_reduced_as_set(kind) and kind not in self.dispatch_table:
+            build, _, state = value.__reduce__()
+            return build, (self._order.members(value),), state
+        return super().reducer_override(value)
+
+    def _cell_token(self, cell: CellType, _function: Any, /) -> str:
+        return _number(self._cell_numbers, cell)
+
+    def _code(self, code: CodeType) -> bytes | CodeType:
+        return code
+
+    def _attributes(self, cls: type) -> tuple[dict[str, Any], dict[str, Any]]:
+        methods, data = super()._attributes(cls)
+        if _has_varying_docstring(cls):
+            methods["__doc__"] = f"{cls.__name__}(...)"
+        return methods, data
+
+    def _reduce_array(self, array: Any) -> Any:
+        """Note a shared array, but send a plain copy, since a job's writes do not come back."""
+        super()._reduce_array(array)
+        return NotImplemented
+
+
+def _is_reduced_as_set(kind: Any) -> bool:
+    """Return whether a class is pickled as a set, and does not give its members an order."""
+    methods = ("__reduce__", "__reduce_ex__", "__iter__")
+    return issubclass(kind, (set, frozenset)) and any(
+        all(getattr(kind, name) is getattr(base, name) for name in methods)
+        for base in (set, frozenset)
+    )
+
+
+def _has_varying_docstring(cls: type) -> bool:
+    """Return whether `dataclasses` has written a docstring that shows an address or a set."""
+    text = str(cls.__doc__)
+    if not dataclasses.is_dataclass(cls) or not re.search(r" at 0x|\{", text):
+        return False
+    with suppress(TypeError, ValueError):  # The class has no signature.
+        return text == cls.__name__ + str(inspect.signature(cls)).replace(" -> None", "")
+    return False
+
+
+class _SetOrder:
+    """Orders the members of sets by their content, whatever their types."""
+
+    def __init__(self) -> None:
+        self._keys: dict[tuple[int, int], tuple[_SortKey, object]] = {}
+
+    def members(self, members: Collection[Any]) -> list[Any]:
+        """Return the members of a set in an order that is the same in every process."""
+        if any(all(type(each) is kind for each in members) for kind in (str, int, bytes)):
+            return sorted(members)
+        return sorted(members, key=partial(self.key, _COMPARED_LEVELS))
+
+    def key(self, levels: int, member: object) -> _SortKey:
+        """Return a member's sort key, which covers `levels` levels of the sets inside it."""
+        if (id(member), levels) not in self._keys:
+            visitor = _SortKeyVisitor(self, levels)
+            with suppress(Exception):  # The real pickle reports a member that cannot be pickled.
+                visitor.dump(member)
+            self._keys[id(member), levels] = (visitor.key, member)
+        return self._keys[id(member), levels][0]
+
+
+class _SortKeyVisitor(cloudpickle.Pickler):  # type: ignore[misc]
+    """Visits the first objects of a pickle, and collects a sort key from them."""
+
+    def __init__(self, order: _SetOrder, levels: int) -> None:
+        super().__init__(io.BytesIO())
+        self._order = order
+        self._levels = levels
+        self.key: _SortKey = []
+
+    def persistent_id(self, value: Any) -> bool | None:
+        """Add an object to the key, and return None if its parts are to be visited too."""
+        if len(self.key) >= _COMPARED_PARTS:
+            raise pickle.PicklingError("the sort key is complete")
+        kind = type(value)
+        if kind in (str, bytes, int):
+            self.key.append((kind.__name__, value))
+        elif kind in _SCALARS:
+            self.key.append(("scalar", repr(value)))
+        elif kind is pickle.PickleBuffer:
+            self.key.append(("buffer", bytes(value.raw()[:_COMPARED_PARTS])))
+        elif issubclass(kind, (set, frozenset)):
+            inner = map(partial(self._order.key, self._levels - 1), value if self._levels else ())
+            self.key.append(("set", sorted(inner)))
+        elif issubclass(kind, type) or (kind is FunctionType and "<" not in value.__qualname__):
+            self.key.append(("definition", f"{value.__module__}:{value.__qualname__}"))
+        else:
+            self.key.append(("object", kind.__name__))
+            return None
+        return True
