@@ -18,6 +18,7 @@ from meshd.daemon.api.schema import (
     blobs,
     certificates,
     disk,
+    faults,
     health,
     jobs,
     outages,
@@ -41,6 +42,7 @@ RECORDS = (
     | vars(executor_schema)
     | vars(scene_schema)
     | vars(blobs)
+    | vars(faults)
     | vars(jobs)
     | vars(outages)
     | vars(serving_schema)
