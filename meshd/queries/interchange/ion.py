@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple, TypeAlias
@@ -52,7 +52,10 @@ LINES_MAX = 2_000_000
 """Maximum number of lines in an imported contact plan."""
 
 RANGE_STEP_NS = 60 * SECOND
-"""Time that one exported range line covers. A light time changes by at most 3 ms in it."""
+"""Time that one exported light time covers. A light time changes by at most 3 ms in it."""
+
+RANGES_WITHOUT_WARNING = 6_500
+"""Number of ranges that ION 4.1.3 is known to load with its default memory. It aborts at 13,069."""
 
 RATE_MAX = (1 << 32) - 1
 """Highest rate that ION can store in its 32 bits, in bytes per second."""
@@ -63,12 +66,18 @@ TIME_MAX_S = (1 << 31) - 1
 HEAD = (
     f"# ION keeps 32 bits of a rate, so higher ones are written as {RATE_MAX} bytes/s.",
     "# ION reads ranges as whole seconds: those below one are 0 to it.",
-    "# meshd --plan reads their fractions, and the comments with the true rate.",
+    "# meshd --plan reads their fractions, and the comments with the true rates and ranges.",
 )
 """Comment lines at the top of an exported plan, which explain ION's limits on rates and ranges."""
 
 _TRUE_RATE = re.compile(r"# true rate (\d{10,18}) bytes/s\b.*")
 """Pattern of the comment in which `write_ion` records a rate that exceeds `RATE_MAX`."""
+
+_TRUE_RANGE = re.compile(r"# true range((?: \S+){2}(?: \d+){2} [\d.]+)")
+"""Pattern of the comment in which `write_ion` records the light time in one part of a range."""
+
+_UNMATCHED = "'# true range' comments that do not add up to a range are ignored"
+"""Warning for the comments of a range that has been edited or removed."""
 
 _NO_COMMAND = "not an ION command"
 """Reason for rejecting a line that does not look like any ION command."""
@@ -97,6 +106,7 @@ class IonLine(NamedTuple):
 
 
 _Table: TypeAlias = dict[tuple[int, int], list[IonLine]]
+_Range: TypeAlias = tuple[int, int, tuple[Duration, Duration]]
 
 
 def read_ion(text: str, reference: Instant) -> ImportedPlan:
@@ -115,6 +125,7 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
     read = _parse(text, reference)
     refused = read.refused
     contacts, ranges = (_disjoint(table, refused) for table in (read.contacts, read.ranges))
+    ranges = read.with_true_ranges(ranges)
     turned = {(b, a): rows for (a, b), rows in ranges.items() if a > b and (b, a) not in ranges}
     ranges = _by_direction(ranges | turned)
     pieces = list(_usable(contacts, ranges, refused))
@@ -173,6 +184,8 @@ class _Commands:
     """The real rate of contacts that are written as `RATE_MAX`, from the latest rate comment."""
     contacts: _Table = field(default_factory=dict)
     ranges: _Table = field(default_factory=dict)
+    true_ranges: list[IonLine] = field(default_factory=list)
+    """The parts of joined ranges, from the comments that `write_ion` writes."""
     names: dict[int, str] = field(default_factory=dict)
     refused: list[RejectedEntry] = field(default_factory=list)
     notes: dict[str, list[str]] = field(default_factory=dict)
@@ -187,6 +200,31 @@ class _Commands:
     def warnings(self) -> tuple[str, ...]:
         """Return a warning for each of `notes`, with the lines that it concerns."""
         return tuple(f"{note}: lines {first_few(lines)}" for note, lines in self.notes.items())
+
+    def with_true_ranges(self, ranges: _Table) -> _Table:
+        """Replace each joined range with its parts, and note the parts that belong to none.
+
+        The parts must cover the range exactly and have its value as their maximum, so that a range
+        which somebody has edited counts as it is written.
+        """
+        by_start = {(part.a, part.b, part.begin): part for part in self.true_ranges}
+
+        def parts_of(row: IonLine) -> list[IonLine]:
+            parts = []
+            at = row.begin
+            while at < row.finish and (part := by_start.get((row.a, row.b, at))):
+                parts.append(part)
+                at = part.finish
+            is_intact = at == row.finish and max(each.value for each in parts) == row.value
+            return parts if is_intact else [row]
+
+        split = {
+            pair: [part for row in rows for part in parts_of(row)] for pair, rows in ranges.items()
+        }
+        used = {row.line for rows in split.values() for row in rows}
+        for each in self.true_ranges:
+            self._note_if(each.line not in used, _UNMATCHED, each.line)
+        return split
 
     def notation(self, nodes: tuple[int, ...], start: Instant) -> Notation:
         """Return the notation of the lines that were read, whose first contact is at `start`."""
@@ -205,6 +243,8 @@ class _Commands:
                 self.names[int(named[1])] = from_plan(named[2])
             elif rate := _TRUE_RATE.fullmatch(line):
                 self.true_rate = float(rate[1])
+            elif part := _TRUE_RANGE.fullmatch(line):
+                self.true_ranges.append(_row(part[1].split(), self.reference, number))
         except (InputError, IndexError) as error:
             reason = error.message if isinstance(error, InputError) else "too few fields"
             if line.startswith("@"):
@@ -416,6 +456,7 @@ def write_ion(
         yield f"@ {_written(zero)}"
     true_rate = RATE_MAX
     gaps: list[str] = []
+    ranges = 0
     for a, b in dict.fromkeys((min(ends), max(ends)) for ends in by_ends):
         for sender, receiver in ((a, b), (b, a)):
             contacts, touches = _apart(by_ends.get((sender, receiver), []))
@@ -427,10 +468,17 @@ def write_ion(
                 ends = f"{nodes[sender]} {nodes[receiver]}"
                 yield f"a contact {span(start, stop)} {ends} {min(rate, RATE_MAX)}"
         both = by_ends.get((a, b), []), by_ends.get((b, a), [])
-        for start, stop, (there_ns, back_ns) in _ranges(plan, zero, (a, b), both):
-            yield f"a range {span(start, stop)} {nodes[a]} {nodes[b]} {there_ns / SECOND:.9f}"
-            if back_ns != there_ns:
-                yield f"a range {span(start, stop)} {nodes[b]} {nodes[a]} {back_ns / SECOND:.9f}"
+        for line in _range_lines(_ranges(plan, zero, (a, b), both), nodes[a], nodes[b], span):
+            ranges += not line.startswith("#")
+            yield line
+    _warn_of_limits(ranges, gaps, warn)
+
+
+def _warn_of_limits(ranges: int, gaps: list[str], warn: Warn) -> None:
+    """Warn of more ranges than ION may hold, and of the contacts that were shortened for it."""
+    if ranges > RANGES_WITHOUT_WARNING:
+        advice = "raise wmSize in its ionconfig file, or shorten the plan with --for"
+        warn(f"{ranges:,} ranges may not fit ION's default memory: {advice}")
     if gaps:
         reason = "ION up to 4.1.3 ignores a contact that touches another"
         warn(f"{reason}, so the slower one loses a second: {first_few(gaps)}")
@@ -464,7 +512,7 @@ def _apart(contacts: list[WholeContact]) -> tuple[list[tuple[int, int, int]], li
 
 def _ranges(
     plan: ContactPlan, zero: Instant, ends: tuple[int, int], both: Sequence[list[WholeContact]]
-) -> list[tuple[int, int, tuple[Duration, Duration]]]:
+) -> list[_Range]:
     """Return the ranges that cover the contacts of two sites, as (start, stop, (there, back)).
 
     Both directions share their times, because ION accepts a range for the way back only in place of
@@ -483,7 +531,25 @@ def _ranges(
         for start, stop in pairwise([*range(first, last, RANGE_STEP_NS // SECOND), last]):
             light_ns = plan.light_time_ns(*ends, zero + (start + stop) * SECOND // 2)
             ranges.append((start, stop, (light_ns, light_ns)))
-    return ranges
+    return joined_spans(ranges)
+
+
+def _range_lines(ranges: list[_Range], a: int, b: int, span: Callable[..., str]) -> Iterator[str]:
+    """Yield the range commands of two nodes, joining the ranges that have equal whole seconds.
+
+    ION cannot tell those apart, but needs memory for each. A joined range states the longest light
+    time of its parts, which follow it as comments. `span` formats a start and a stop.
+    """
+    stops = [stop for _, stop, _ in ranges]
+    whole = ((start, stop, [ns // SECOND for ns in lights]) for start, stop, lights in ranges)
+    for first, last, _ in joined_spans(whole):
+        parts = ranges[bisect_right(stops, first) : bisect_right(stops, last)]
+        is_symmetric = all(there_ns == back_ns for _, _, (there_ns, back_ns) in parts)
+        for direction, ends in enumerate([f"{a} {b}", f"{b} {a}"][: 1 if is_symmetric else 2]):
+            longest_ns = max(lights[direction] for _, _, lights in parts)
+            yield f"a range {span(first, last)} {ends} {longest_ns / SECOND:.9f}"
+            for start, stop, lights in parts if len(parts) > 1 else ():
+                yield f"# true range {span(start, stop)} {ends} {lights[direction] / SECOND:.9f}"
 
 
 def _written(at: Instant) -> str:

@@ -12,6 +12,7 @@ from tvgutil import tvg
 
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
+from meshd.queries.interchange import ion
 from meshd.queries.interchange.ion import read_ion, write_ion
 from meshd.queries.timeline import timeline_of
 from protocols.errors import InputError
@@ -248,3 +249,36 @@ def test_confidence_below_1_is_never_ignored_in_silence() -> None:
         "contacts with a confidence below 1 are taken as certain: lines 3",
     )
     assert [item.line for item in imported.refused if "confidence" in item.reason] == [5, 7]
+
+
+def test_a_contact_in_low_orbit_has_one_range(iridium: ContactPlan) -> None:
+    kinds = [line.kind for line in lines_of("\n".join(write_ion(iridium)))]
+    assert kinds.count("range") == iridium.n_contacts
+
+
+def test_joined_ranges_read_back_in_both_directions() -> None:
+    spans = ("+0 +3 1 2 0.25", "+3 +6 1 2 0.5", "+3 +6 2 1 0.75", "+6 +9 1 2 1.5")
+    given = "a contact +0 +9 1 2 9\na contact +0 +9 2 1 9\n"
+    given += "".join(f"a range {span}\n" for span in spans)
+    text = "\n".join(write_ion(read_ion(given, T0).plan))
+    ranges = [line[1:] for line in lines_of(text) if line.kind == "range"]
+    assert ranges == [(0, 6, 1, 2, 0.5), (0, 6, 2, 1, 0.75), (6, 9, 1, 2, 1.5)]
+    back = read_ion(text, T0)
+    assert back.cautions == ()
+    for ends, lights in {(0, 1): [0.25, 0.5, 1.5], (1, 0): [0.25, 0.75, 1.5]}.items():
+        found = [back.plan.light_time_ns(*ends, T0 + s * SECOND) / SECOND for s in (0, 3, 6)]
+        assert found == lights
+
+
+def test_an_edited_range_overrides_its_comments() -> None:
+    text = "\n".join(write_ion(read_ion(CHAIN, T0).plan))
+    edited = read_ion(text.replace("a range +60 +120 2 3 0.75", "a range +60 +120 2 3 2.00"), T0)
+    assert edited.plan.light_time_ns(1, 2, T0 + 60 * SECOND) == 2 * SECOND
+    assert "do not add up to a range" in edited.cautions[0]
+
+
+def test_many_ranges_name_ions_memory_setting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ion, "RANGES_WITHOUT_WARNING", 1)
+    warnings: list[str] = []
+    list(write_ion(read_ion(CHAIN, T0).plan, warn=warnings.append))
+    assert warnings[0].startswith("2 ranges") and "wmSize" in warnings[0]
