@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import html
 import re
+from collections.abc import Iterable, Iterator
 
 from protocols.errors import InputError
 
@@ -73,6 +74,30 @@ def for_sheet(cell: str) -> str:
     """
     is_formula = cell.lstrip().startswith(("=", "+", "-", "@")) or cell.startswith(("\t", "\r"))
     return f"'{cell}" if is_formula and not _NUMBER.fullmatch(cell) else cell
+
+
+def csv_lines(
+    header: Iterable[str], rows: Iterable[Iterable[object]], ending: str = "\n"
+) -> Iterator[str]:
+    """Yield the lines of a CSV table, of which the first is the header.
+
+    All text passes through `for_sheet` and is quoted, so that a spreadsheet that splits at
+    semicolons keeps it in one cell. Numbers and plain column names have no quotes. None and "" are
+    empty fields, which Python's own writer would quote even in a column of numbers.
+    """
+    names = (name if re.fullmatch(r"\w[\w.-]*", name) else _csv_field(name) for name in header)
+    yield ",".join(names) + ending
+    for row in rows:
+        yield (",".join(map(_csv_field, row)) or '""') + ending  # Readers skip an empty line.
+
+
+def _csv_field(cell: object) -> str:
+    if cell is None:
+        return ""
+    if hasattr(cell, "__float__") and not isinstance(cell, (str, bytes)):
+        return str(cell)
+    text = for_sheet(str(cell)).replace('"', '""')
+    return f'"{text}"' if text else ""
 
 
 def for_plan(name: str) -> str:

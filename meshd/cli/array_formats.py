@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import csv
 import io
 import zipfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import numpy as np
 
-from meshd.base.escaping import for_sheet
+from meshd.base.escaping import csv_lines
 from meshd.cli.scratch_folder import scratch_folder
 from meshd.host.jobfiles.content import Content
 from meshd.host.workers.child import arrays
@@ -117,13 +115,13 @@ def _csv(shards: Iterable[Arrays]) -> Iterator[bytes]:
         if len(set(rows.values())) > 1:
             message = f"CSV needs arrays with equal numbers of rows, not {rows}; use .npz or .json"
             raise MeshError("cannot-join", message)
-        text = io.StringIO()
-        writer = csv.writer(text)
-        if not number:
-            writer.writerow(for_sheet(head) for name in tables for head in _heads(name, shard))
-        for row in zip(*tables.values(), strict=True):
-            writer.writerow(_cell(value) for values in row for value in np.ravel(values))
-        yield text.getvalue().encode()
+        heads = (head for name in tables for head in _heads(name, shard))
+        cells = (
+            [value for values in row for value in np.ravel(values)]
+            for row in zip(*tables.values(), strict=True)
+        )
+        header, *lines = csv_lines(heads, cells, "\r\n")
+        yield "".join(lines if number else [header, *lines]).encode()
 
 
 def _heads(name: str, shard: Arrays) -> list[str]:
@@ -131,7 +129,3 @@ def _heads(name: str, shard: Arrays) -> list[str]:
     if name + COLUMNS in shard:
         return [f"{name}.{column}" for column in shard[name + COLUMNS]]
     return [".".join(map(str, (name, *index))) for index in np.ndindex(shard[name].shape[1:])]
-
-
-def _cell(value: Any) -> str:
-    return for_sheet(value) if isinstance(value, str) else str(value)

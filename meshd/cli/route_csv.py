@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from meshd.base.escaping import for_sheet
+from meshd.base.escaping import csv_lines
 
 COLUMNS = (
     *("sky", "from", "to", "at", "after_s", "for_s"),
@@ -23,20 +21,19 @@ def as_csv(answers: Iterable[dict[str, Any]]) -> bytes:
     a single instant has one row. If there is no path, the round-trip times, `hops` and `path` are
     empty.
     """
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(COLUMNS)
+    return "".join(csv_lines(COLUMNS, _cells(answers))).encode()
+
+
+def _cells(answers: Iterable[dict[str, Any]]) -> Iterator[tuple[object, ...]]:
     for answer in answers:
         head = (answer.get("sky", ""), answer["from"], answer["to"])
         for row in _rows(answer):
             names = row["names"]
-            cells = (
+            yield (
                 *(*head, row["at"], row["at_s"], row.get("for_s")),
                 *(row.get("rtt_ms"), row.get("rtt_end_ms")),
                 *(len(names) - 1 if names else None, " > ".join(names)),
             )
-            writer.writerow(for_sheet(cell) if isinstance(cell, str) else cell for cell in cells)
-    return text.getvalue().encode()
 
 
 def _rows(answer: dict[str, Any]) -> Iterator[dict[str, Any]]:

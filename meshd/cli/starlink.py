@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import os
 from collections import Counter
 from collections.abc import Sequence
@@ -12,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.base.escaping import for_sheet
+from meshd.base.escaping import csv_lines
 from meshd.base.names import fold
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, format_count, write_file
@@ -153,11 +151,7 @@ def _with_usable_names(rows: list[TerminalRow]) -> list[TerminalRow]:
 
 
 def _table(rows: list[TerminalRow]) -> bytes:
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(TerminalRow._fields)
-    writer.writerows([for_sheet(str(cell)) for cell in row] for row in rows)
-    return text.getvalue().encode()
+    return "".join(csv_lines(TerminalRow._fields, rows)).encode()
 
 
 def _secret(file: Path | None) -> str:

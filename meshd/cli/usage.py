@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import csv
-import io
 from typing import Annotated, Any, TypeAlias
 
 import typer
 
-from meshd.base.escaping import for_sheet
+from meshd.base.escaping import csv_lines
 from meshd.cli.output import (
     Columns,
     Home,
@@ -89,17 +87,12 @@ def usage(
 
 
 def as_csv(report: dict[str, Any]) -> bytes:
-    """Format a usage report as CSV with one row per entry.
-
-    All text is quoted, so that a spreadsheet that splits at semicolons keeps it in one cell.
-    """
-    text = io.StringIO()
-    text.write(",".join(COLUMNS) + "\n")
-    writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
-    for job in report["jobs"]:
-        cells = (job[column] if column in job else report[column] for column in COLUMNS)
-        writer.writerow(for_sheet(cell) if isinstance(cell, str) else cell for cell in cells)
-    return text.getvalue().encode()
+    """Format a usage report as CSV with one row per entry."""
+    rows = (
+        [job[column] if column in job else report[column] for column in COLUMNS]
+        for job in report["jobs"]
+    )
+    return "".join(csv_lines(COLUMNS, rows)).encode()
 
 
 def _scope(report: dict[str, Any]) -> list[tuple[str, object]]:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterable
-from itertools import chain
 from pathlib import Path
-from typing import Any, TextIO
+from typing import Any
 
-from meshd.base.escaping import for_sheet
+from meshd.base.escaping import csv_lines
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.outcome import FlowPath, Outcome
 from sim.outcomes.run_tables import RUN_TABLES
@@ -66,16 +63,9 @@ def _path(span: FlowPath, start: Instant) -> tuple[Any, ...]:
 def write_rows(path: Path, header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> None:
     """Write a CSV file, escaping text that a spreadsheet would treat as a formula."""
     with path.open("w", encoding="utf-8", newline="") as file:
-        _write(file, header, rows)
+        file.writelines(csv_lines(header, rows, "\r\n"))
 
 
 def as_csv(header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> bytes:
     """Return a table as UTF-8 CSV, escaping text that a spreadsheet would treat as a formula."""
-    _write(text := io.StringIO(newline=""), header, rows)
-    return text.getvalue().encode()
-
-
-def _write(file: TextIO, header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> None:
-    writer = csv.writer(file)
-    for row in chain([header], rows):
-        writer.writerow(for_sheet(cell) if isinstance(cell, str) else cell for cell in row)
+    return "".join(csv_lines(header, rows, "\r\n")).encode()

@@ -243,8 +243,8 @@ def test_a_run_folder_has_predicted_and_actual_contacts(tmp_path):
     saved(ScenarioFile(tmp_path / "x.toml", "\n", scenario), tmp_path / "run")
     assert (tmp_path / "run/contacts.csv").read_text().split() == [
         "a,b,kind,from_s,to_s",
-        *("a,b,predicted,0.0,30.0", "a,b,predicted,100.0,160.0"),
-        *("a,b,actual,0.0,30.0", "a,b,actual,115.0,160.0"),
+        *('"a","b","predicted",0.0,30.0', '"a","b","predicted",100.0,160.0'),
+        *('"a","b","actual",0.0,30.0', '"a","b","actual",115.0,160.0'),
     ]
     page = report_of(read_run(tmp_path / "run"))
     row = page.partition("all pairs")[2].partition("</tr>")[0]

@@ -38,16 +38,7 @@ WAYS = {
         "meshd/host/adapters/console.py": "for_terminal"
     },
     r"rich\.(progress|table)": {},  # use ProgressLine, and the tables of meshd/cli/output.py
-    r"csv\.(writer|DictWriter)|to_csv": dict.fromkeys(
-        (
-            "sim/report/csv_tables.py",
-            "meshd/cli/array_formats.py",
-            "meshd/cli/route_csv.py",
-            "meshd/cli/starlink.py",
-            "meshd/cli/usage.py",
-        ),
-        "for_sheet",
-    ),
+    r"csv\.(writer|DictWriter)|to_csv": {},  # use csv_lines of meshd/base/escaping.py
     r"<\?xml version|saxutils|&amp;": {"meshd/queries/interchange/graph_files.py": "for_xml"},
     r'f"# node ': {"meshd/queries/interchange/ion.py": "for_plan"},
     r'"Authorization"|putheader': dict.fromkeys(

@@ -8,12 +8,13 @@ import json
 from pathlib import Path
 
 import networkx as nx
+import numpy as np
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from typer.testing import CliRunner
 
-from meshd.base.escaping import for_header, for_sheet
+from meshd.base.escaping import csv_lines, for_header, for_sheet
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.queries.interchange.graph_files import write_gexf, write_graphml
 from meshd.queries.interchange.ion import read_ion, write_ion
@@ -40,6 +41,17 @@ def test_a_name_survives_ion_and_graph_files(name: str) -> None:
 def test_formulas_become_text_and_numbers_stay() -> None:
     cells = ["=1+1", " @x", "-2+3", "\tx", "-1.5e3", "a=b"]
     assert list(map(for_sheet, cells)) == ["'=1+1", "' @x", "'-2+3", "'\tx", "-1.5e3", "a=b"]
+
+
+def test_csv_quotes_all_text_and_no_number() -> None:
+    rows = [("a;=1+1", np.float32(0.1)), (np.str_('="x"'), None), ("", np.True_), (None,)]
+    assert "".join(csv_lines(("name", "b;=c"), rows)).splitlines() == [
+        'name,"b;=c"',
+        '"a;=1+1",0.1',
+        '"\'=""x""",',
+        ",True",
+        '""',
+    ]
 
 
 def test_a_header_is_one_line() -> None:
