@@ -109,6 +109,11 @@ def parse_toml(text: str, source: str = "", *, is_terse: bool = False) -> Parsed
     raise DocumentError(empty.located(line, f"it is not TOML: {reason}"))
 
 
+def toml_with_float_texts(text: str) -> dict[str, Any]:
+    """Return the data of valid TOML text, with each float as written, without digit separators."""
+    return tomllib.loads(text, parse_float=lambda written: written.replace("_", ""))
+
+
 def _syntax_fault(text: str, error: str) -> tuple[int | None, str]:
     """Return the line of an error of `tomllib`, and its reason with advice on common mistakes."""
     found = re.search(r"(?<=\(at )(?:line (\d+), |(?=end of document))", error)

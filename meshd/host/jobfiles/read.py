@@ -31,7 +31,11 @@ from meshd.host.jobfiles.named_files import (
     fits_file_list,
     skipped_inputs,
 )
-from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, parse_job_document
+from meshd.host.jobfiles.parser import (
+    DOCUMENT_BYTES_MAX,
+    env_warnings,
+    parse_job_document,
+)
 from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
 from meshd.host.jobfiles.quantities import with_plain_numbers
 from meshd.host.jobfiles.region import region_faults, region_warnings
@@ -58,6 +62,8 @@ class ParsedJob:
     folder: Path
     input_patterns: tuple[str, ...] = ()
     """The `inputs` of all stages as they were written, before they were expanded."""
+    text_warnings: tuple[str, ...] = ()
+    """Warnings about how the job's file is written, each with its line."""
 
     @property
     def warnings(self) -> list[str]:
@@ -68,7 +74,7 @@ class ParsedJob:
             for line in (*program_warnings(work, self.folder), *placeholder_warnings(work))
         ]
         skipped = skipped_inputs(self.folder, self.input_patterns)
-        return [*of_programs, *skipped, *self.region_warnings]
+        return [*self.text_warnings, *of_programs, *skipped, *self.region_warnings]
 
     @property
     def region_warnings(self) -> list[str]:
@@ -94,7 +100,12 @@ def read_job(path: Path, shards: int | None = None) -> ParsedJob:
     if shards is not None and isinstance(document.data, dict):
         document.data["shards"] = shards
         document.lines.pop("shards", None)
-    return check_job(document, path.parent, str(path), name)
+    warnings = tuple(env_warnings(document, text))
+    try:
+        parsed = check_job(document, path.parent, str(path), name)
+    except InputError as error:  # A misplaced key may be the cause.
+        raise InputError(error.code, "\n".join([error.message, *warnings])) from None
+    return ParsedJob(parsed.job, parsed.folder, parsed.input_patterns, warnings)
 
 
 def check_job(document: ParsedDocument, folder: Path, source: str, name: str) -> ParsedJob:
