@@ -56,6 +56,8 @@ class RowUse(Enum):
     """The provider lists the pass as rented, so a list of cancellations leaves it booked."""
     CANCEL = auto()
     """The pass is not rented, so a list of bookings skips it."""
+    NEITHER = auto()
+    """The provider's contact has no satellite, so it names no pass."""
 
 
 class BookingRow(NamedTuple):
@@ -161,8 +163,12 @@ def with_bookings(sky: Sky, policy: LinkPolicy, book: BookingList) -> tuple[Sky,
 
     Raises:
         InputError: "bad-bookings" if any line is refused, because nobody may be there to read a
-            warning while a station uses passes that were not rented. See also `check_bookings`.
+            warning while a station uses passes that were not rented. The same holds if the files
+            list nothing. See also `check_bookings`.
     """
+    if not (book.rows or book.refused):
+        problem = "the files list no booking, so every station would use every pass"
+        raise InputError("bad-bookings", f"{problem}; list a longer period, or leave them out")
     begins = [sky.history.get(site, (last,))[0].epoch for site, last in enumerate(sky.elements)]
     begins += {each.name: each.begin for each in reversed(sky.segments)}.values()
     result = check_bookings(sky, policy, book, BookingList(), median_low(begins or [0]))
@@ -198,6 +204,9 @@ class _Checker:
         """Return the rows that name a pass which the author may change, and report the others."""
         passes: list[tuple[BookingRow, BookedPass]] = []
         for row in rows:
+            if row.use is RowUse.NEITHER:
+                self._note("contacts without a satellite are not passes, and are skipped", row)
+                continue
             try:
                 booking = self._pass_of(row)
             except (InputError, NotFound) as error:
@@ -289,14 +298,19 @@ class _Checker:
         for row in rows:
             if row.use is RowUse.CANCEL:
                 self._skip(row, rented)
+            if row.use in (RowUse.CANCEL, RowUse.NEITHER):
+                self._restrict(row.station)
 
     def _skip(self, row: BookingRow, rented: set[BookedPass]) -> None:
-        """Warn of a pass that is not rented, and restrict its station, which would else use it."""
+        """Warn of a pass that is not rented."""
         self._note(f"passes with the status {row.status} are not rented, and are skipped", row)
         if any(self._is_held(each, rented) for each in self._known_passes([row])):
             self._note("skipped passes stay booked until you give them to --cancel-bookings", row)
+
+    def _restrict(self, station: str) -> None:
+        """Restrict the station of a skipped row, which would else use passes without renting."""
         with suppress(InputError, NotFound):  # a provider also lists stations that the mesh lacks
-            site = self._site(row.station)
+            site = self._site(station)
             name = self._sky.names[site]
             is_open = self._sky.kinds[site] == "ground" and name not in self._sky.booked.stations
             if is_open and self._may_change(name):

@@ -29,7 +29,8 @@ class _Contact(msgspec.Struct, frozen=True, rename="camel"):
     start_time: str | float
     end_time: str | float
     contact_status: str
-    satellite_arn: str
+    satellite_arn: str | None = None
+    """The satellite, which a contact that is reserved by azimuth and elevation does not have."""
 
 
 class _Satellite(msgspec.Struct, frozen=True, rename="camel"):
@@ -55,9 +56,10 @@ class AwsListing(msgspec.Struct, frozen=True, rename="camel"):
         """Return the contacts as bookings, with the catalogue `numbers` of all the files.
 
         Raises:
-            InputError: "bad-bookings" if there are contacts, but no catalogue numbers at all.
+            InputError: "bad-bookings" if contacts name satellites, but there are no `numbers`.
         """
-        if self.contact_list and not numbers:
+        entries = (each for each in self.contact_list or () if isinstance(each, dict))
+        if not numbers and any(each.get("satelliteArn") for each in entries):
             raise InputError("bad-bookings", f"its satellites need catalogue numbers; {_ADVICE}")
         rows = []
         refused = []
@@ -67,9 +69,12 @@ class AwsListing(msgspec.Struct, frozen=True, rename="camel"):
             except InputError as error:
                 name = f"entry {position} of the contacts"
                 refused.append(RejectedEntry(0, name, error.code, error.message, file))
-        warning = "it is one page of a longer list (nextToken); give the other pages too"
-        is_partial = self.next_token or self.cli_token
-        return BookingList(tuple(rows), tuple(refused), (warning,) if is_partial else ())
+        warnings = []
+        if self.next_token or self.cli_token:
+            warnings.append("it is one page of a longer list (nextToken); give the other pages too")
+        if self.contact_list == []:
+            warnings.append("it lists no contact, so it changes no pass and restricts no station")
+        return BookingList(tuple(rows), tuple(refused), tuple(warnings))
 
 
 def parse_aws_listing(text: str) -> AwsListing | None:
@@ -92,8 +97,8 @@ def _row(entry: object, numbers: Mapping[str, int]) -> BookingRow:
         contact = msgspec.convert(entry, _Contact)
     except msgspec.ValidationError as error:
         raise InputError("bad-booking", str(error)) from None
-    use = use_of(contact.contact_status)
-    uuid = _uuid(contact.satellite_arn)
+    use = use_of(contact.contact_status) if contact.satellite_arn else RowUse.NEITHER
+    uuid = _uuid(contact.satellite_arn or "")
     if uuid not in numbers and use is RowUse.BOOK:
         problem = f"the satellite {uuid[:60]} has no catalogue number"
         raise InputError("unknown-site", f"{problem}; {_ADVICE}")

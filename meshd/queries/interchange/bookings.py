@@ -32,7 +32,8 @@ def read_bookings(documents: Iterable[Document], reference: Instant | None = Non
             because they would name other passes each time that the file is read.
 
     Raises:
-        InputError: "bad-bookings" if a whole file is unreadable or lists nothing.
+        InputError: "bad-bookings" if a whole file is unreadable or lists nothing. Only AWS's list
+            of contacts may be empty.
     """
     rows: list[BookingRow] = []
     refused: list[RejectedEntry] = []
@@ -51,8 +52,8 @@ def read_bookings(documents: Iterable[Document], reference: Instant | None = Non
         refused += found.refused
         warnings += filter(None, [document.warning])
         warnings += (f"{document.file}: {warning}" for warning in found.warnings)
-    if files and not (rows or refused):
-        advice = "give a file from 'aws groundstation list-contacts' that has contacts"
+    if files and all(aws and aws.contact_list is None for _, aws in files):
+        advice = "give a file from 'aws groundstation list-contacts' too"
         raise InputError("bad-bookings", f"{files[0][0].file}: it lists no booking; {advice}")
     return BookingList(tuple(rows), tuple(refused), tuple(warnings))
 

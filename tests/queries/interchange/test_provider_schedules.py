@@ -204,3 +204,23 @@ def test_one_list_of_aws_alone_asks_for_the_other():
         read(contacts("SCHEDULED"))
     with pytest.raises(InputError, match="list-contacts"):
         read(SATELLITES)
+
+
+def test_an_empty_list_changes_nothing_and_cannot_start_a_daemon():
+    empty = read(contacts(), SATELLITES)
+    result = changed(empty, read(contacts()))
+    assert (result.changes, result.refused) == ([], [])
+    assert "lists no contact" in result.warnings[0]
+    with pytest.raises(InputError, match="would use every pass"):
+        with_bookings(sky_from_preset("iridium"), POLICY, empty)
+
+
+@pytest.mark.parametrize("status", ["SCHEDULED", "CANCELLED"])
+def test_a_contact_without_a_satellite_is_skipped_but_restricts_its_station(status):
+    listing = json.loads(contacts(status))
+    del listing["contactList"][0]["satelliteArn"]
+    rows = read(json.dumps(listing))
+    sky = sky_from_preset("iridium", [GroundStation("Oslo", 59.9, 10.7)])
+    result = check_bookings(sky, POLICY, rows, rows, BEGIN)
+    assert (result.booked, result.refused, result.restricted) == ([], [], ["Oslo"])
+    assert "without a satellite" in result.warnings[0]
