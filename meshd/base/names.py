@@ -40,6 +40,19 @@ def _without_accents(name: str) -> str:
     return "".join(c for c in parts if not unicodedata.combining(c))
 
 
+def is_mark(character: str) -> bool:
+    """Return whether a character is a combining mark, such as a vowel sign of Hindi or Thai.
+
+    Marks are parts of words, but neither `str.isalnum` nor the word class of `re` includes them.
+    """
+    return unicodedata.category(character).startswith("M")
+
+
+def base_characters(name: str) -> str:
+    """Return a name without the combining marks after its first character, to check its form."""
+    return name[:1] + "".join(each for each in name[1:] if not is_mark(each))
+
+
 def nearest(name: str, known: Iterable[str], count_max: int, likeness: float = 0.5) -> list[str]:
     """Return up to `count_max` known names that resemble `name`, best match first.
 

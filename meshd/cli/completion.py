@@ -13,7 +13,7 @@ from typing import Annotated, Literal
 import typer
 from typer._completion_shared import get_completion_script
 
-from meshd.base.names import fold
+from meshd.base.names import base_characters, fold
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_bytes
 from protocols.errors import MeshError
@@ -49,7 +49,9 @@ def complete_node(context: typer.Context) -> list[str]:
     word.
     """
     names = ("-".join(name.split()) for name in _column(context, "/v1/nodes", "name"))
-    return _plain([name if _PLAIN.fullmatch(name) else fold(name) for name in names])
+    return _plain(
+        [name if _PLAIN.fullmatch(base_characters(name)) else fold(name) for name in names]
+    )
 
 
 def complete_job(context: typer.Context) -> list[str]:
@@ -79,4 +81,4 @@ def _column(context: typer.Context, path: str, key: str) -> list[str]:
 
 def _plain(names: list[str]) -> list[str]:
     """Return the names that are safe to offer to a shell, sorted and without duplicates."""
-    return sorted({name for name in names if _PLAIN.fullmatch(name)})
+    return sorted({name for name in names if _PLAIN.fullmatch(base_characters(name))})

@@ -524,4 +524,5 @@ def _is_within(parse: Callable[[Any], int | None], value: object, low: int, high
 
 def is_loopback(address: str) -> bool:
     """Return whether a multiaddr can be reached only from this machine."""
-    return address.startswith(("/ip4/127.", "/ip6/::1/", "/dns/localhost/", "/dns4/localhost/"))
+    plain = address.replace("/localhost./", "/localhost/")
+    return plain.startswith(("/ip4/127.", "/ip6/::1/", "/dns/localhost/", "/dns4/localhost/"))

@@ -27,8 +27,8 @@ PUBLIC = "public"
 _FIELD = re.compile(r"\[([^\]]*)\](?::|$)|([^:]*)(?::|$)")
 """Pattern for one colon-separated field, which may be an IPv6 address in square brackets."""
 
-_NAME = re.compile(r"[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9])?", re.ASCII)
-"""Pattern for a lower-case host name of up to 253 characters."""
+_NAME = re.compile(r"[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9])?\.?", re.ASCII)
+"""Pattern for a lower-case host name of up to 253 characters, which may end in a dot."""
 
 
 class Exposure(msgspec.Struct, frozen=True):

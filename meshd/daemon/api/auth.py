@@ -16,6 +16,7 @@ from typing import Any, Literal, TypeAlias, get_args
 import biscuit_auth
 import msgspec
 
+from meshd.base.names import base_characters
 from meshd.host.adapters.address import public_key_of
 from protocols.bounds import CAPABILITY_CHARS_MAX
 from protocols.errors import InputError, MeshError
@@ -46,7 +47,10 @@ FACTS_MAX = 256
 ITERATIONS_MAX = 32
 """Maximum number of Datalog iterations that evaluating a capability may take."""
 
-_LABEL = re.compile(r"\w([\w .@+-]{0,62}[\w.])?")
+_LABEL_CHARS = 64
+"""Greatest length of the name of a token, including its combining marks."""
+
+_LABEL = re.compile(r"\w([\w .@+-]*[\w.])?")
 """Pattern of the name that a token carries for people, such as a login or a mail address."""
 
 _ID = re.compile(r"[0-9a-f]{16}")
@@ -142,8 +146,10 @@ def grant(
         InputError: "bad-bound" if a restriction cannot be enforced, or "usage" if the label or the
             user is malformed.
     """
-    if label and (not _LABEL.fullmatch(label) or _ID.fullmatch(label)):
-        form = "use up to 64 letters, digits, spaces and . _ @ + - that do not form an id"
+    if label and (not _is_label(label) or _ID.fullmatch(base_characters(label))):
+        form = (
+            f"use up to {_LABEL_CHARS} letters, digits, spaces and . _ @ + - that do not form an id"
+        )
         raise InputError("usage", f"{label!r} is not a valid name for a token: {form}")
     if user and not _ID.fullmatch(user):
         message = f"{user!r} is not the id of a user, which has 16 hexadecimal digits"
@@ -231,7 +237,7 @@ class Capability:
                 continue
             name = str(biscuit.revocation_ids[0])
             source = biscuit.block_source(0)  # Any holder can add facts to the later blocks.
-            label = next(filter(_LABEL.fullmatch, _facts(source, "label")), "")
+            label = next(filter(_is_label, _facts(source, "label")), "")
             user = next(filter(_ID.fullmatch, _facts(source, "user")), name[:16])
             return cls(name, operator, frozenset(_facts(source, "right")), label, user, biscuit)
         message = "this capability is not signed by an operator that this node trusts"
@@ -303,6 +309,11 @@ def _explain(failure: str, request: AccessRequest, shards: int) -> str:
         rule = "a job must ask for one of these regions, with no larger radius"
         reasons.append(f"it is for {allowed}; {rule}")
     return "; ".join(reasons)
+
+
+def _is_label(text: str) -> bool:
+    """Return whether a text can be the name of a token, in any script."""
+    return len(text) <= _LABEL_CHARS and _LABEL.fullmatch(base_characters(text)) is not None
 
 
 def _facts(source: str, predicate: str) -> list[str]:

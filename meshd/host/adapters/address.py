@@ -46,7 +46,7 @@ _HOST_AND_PORT = re.compile(r"(?:\[([^/]+)\]|([^/:]+)):([0-9]{1,9})(/.*)?")
 """Pattern for the short address forms HOST:PORT and [IPV6]:PORT, with an optional /suffix."""
 
 _DNS_NAME = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9])?")
-"""Pattern for a plausible DNS name of at most 253 characters."""
+"""Pattern for a plausible DNS name of at most 253 characters, without its final dot."""
 
 
 def node_id_of(public_key: bytes) -> NodeId:
@@ -184,7 +184,7 @@ def _check_host(text: str, kind: str, host: str) -> None:
             IPv6Address(host)
         elif kind not in ("dns", "dns4", "dns6"):
             raise _bad(text, f"it begins with {kind!r}; use ip4, ip6, dns, dns4 or dns6")
-        elif _DNS_NAME.fullmatch(host) is None:
+        elif _DNS_NAME.fullmatch(host.removesuffix(".")) is None:
             raise _bad(text, f"{host!r} is not a DNS name")
     except ValueError as error:
         raise _bad(text, f"{host!r} is not an {kind} address") from error

@@ -18,6 +18,7 @@ from protocols.types import NodeId
         ("DB.internal:5432", "db.internal:5432/tcp"),
         ("10.0.0.0/8:22/tcp", "10.0.0.0/8:22/tcp"),
         ("[::1]:80", "[::1]:80/tcp"),
+        ("DB.example.:5432", "db.example.:5432/tcp"),
     ],
 )
 def test_an_exposure_is_read_as_it_is_shown(text: str, shown: str) -> None:

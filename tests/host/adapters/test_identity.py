@@ -136,6 +136,7 @@ def test_valid_addresses_are_normalized() -> None:
         "/ip4/127.0.0.1/tcp/4001",
         "/ip6/::1/tcp/0",
         "/dns4/gs1.example/tcp/65535",
+        "/dns4/gs1.example./tcp/1",
         "/dns/localhost/tcp/1",
     ):
         assert validate_address(f" {address}/p2p/{node}\n") == (node, f"{address}/p2p/{node}")
@@ -169,6 +170,7 @@ def test_an_ipv6_zone_is_kept(text: str) -> None:
         ("/ip4/127.0.0.1", "bad-address", "an address is"),
         ("/ip4/300.0.0.1/tcp/1", "bad-address", "'300.0.0.1' is not an ip4 address"),
         ("/ip6/127.0.0.1/tcp/1", "bad-address", "'127.0.0.1' is not an ip6 address"),
+        ("/dns4/x../tcp/1", "bad-address", "not a DNS name"),
         ("/dns4/-x/tcp/1", "bad-address", "not a DNS name"),
         ("/unix/x/tcp/1", "bad-address", "uses /unix, which is not supported"),
         ("/ip5/x/tcp/1", "bad-address", "begins with 'ip5'"),

@@ -147,3 +147,18 @@ def test_true_of_date_agrees_with_the_iau_model_in_erfa() -> None:
         positions, _ = to_teme("TOD", instants, *of_date, epoch)
         assert positions == pytest.approx(states[:, :3], abs=2e-3)
         assert np.abs(of_date[0] - states[:, :3]).max() > 0.02
+
+
+def test_nasas_spelling_of_a_designator_names_the_same_satellite() -> None:
+    elements = f"{KVN}OBJECT_ID = 1998-067A\n"
+    sky = load(elements, oem("ISS", "1998-067-A")).sky
+    assert sky.names == ("ISS",) and sky.index_of("1998-067-A") == 0
+    assert sky.digest == load(elements, oem("ISS", "1998-067A")).sky.digest
+
+
+@pytest.mark.parametrize(
+    "text", ['{"error": "Log in"}', '[{"error": "Log in"}]', '{"errors": [{"detail": "Log in"}]}']
+)
+def test_a_saved_error_of_a_service_is_quoted(text: str) -> None:
+    with pytest.raises(InputError, match="instead of data: 'Log in'"):
+        load(text)

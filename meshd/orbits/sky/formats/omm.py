@@ -244,6 +244,14 @@ def _kvn_messages(text: str) -> Iterator[Message]:
 # --- from fields to elements ---------------------------------------------------------------------
 
 
+def _service_error(fields: Mapping[str, Any]) -> str:
+    """Return the text of a saved error, such as Space-Track's {"error": "..."}, or else ""."""
+    if "EPOCH" in fields or "MEAN_MOTION" in fields:
+        return ""
+    keys = ("ERROR", "ERRORS", "MESSAGE", "DETAIL")
+    return ": ".join(str(fields[key]) for key in keys if fields.get(key))
+
+
 def _elements(fields: Any, rules: int) -> Elements:
     if not isinstance(fields, dict):
         is_reason = isinstance(fields, str) and "columns" in fields  # a malformed CSV row
@@ -253,6 +261,9 @@ def _elements(fields: Any, rules: int) -> Elements:
     if "MEAN_MOTION" not in fields:
         fields = {key.upper(): value for key, value in fields.items()}
         prefix = next((prefix for prefix in _TLE_KEYS if f"{prefix}1" in fields), "")
+        if not prefix and (words := _service_error(fields)):
+            problem = f"it is a service's message instead of data: {words[:300]!r}"
+            raise InputError("bad-omm", f"{problem}; download the elements again")
         if prefix:
             name = fields.get(f"{prefix}0") or fields.get("OBJECT_NAME") or fields.get("NAME")
             return parse_lines(
