@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import is_function_name, split_function_name
+from meshd.base.names import is_mark
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult
@@ -36,7 +37,12 @@ from sim.report.citation import write_citation
 from sim.report.map_data import MapData
 from sim.report.trace_file import TraceFile
 from sim.scenario.files import EXPERIMENTS, ScenarioFile, to_toml
-from sim.scenario.input_files import version_files, with_version_files
+from sim.scenario.input_files import (
+    catalog_contents,
+    hypatia_names,
+    version_files,
+    with_version_files,
+)
 from sim.scenario.overrides import Override
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
@@ -169,7 +175,7 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
         InputError: "unreadable-file" if a file exists but cannot be read.
     """
     scenario = document.scenario
-    names = filter(None, (scenario.script, scenario.catalog, scenario.true_catalog))
+    names = filter(None, (scenario.script, scenario.true_catalog))
     paths = {name: document.folder / name for name in (*names, *version_files(scenario))}
     try:
         for trace in document.scenario.traces or ():
@@ -177,6 +183,8 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
             if path.is_dir():
                 paths |= {f"{trace.file}/{each.name}": each for each in path.iterdir()}
         files = {name: path.read_bytes() for name, path in paths.items() if path.is_file()}
+        if scenario.catalog:
+            files |= catalog_contents(scenario, document.folder / scenario.catalog)
         return files | _modules_of(document.folder / document.scenario.script)
     except OSError as error:
         message = f"cannot read {error.filename}: {error.strerror}"
@@ -282,10 +290,11 @@ def catalog_of(run: SavedRun) -> Path:
     folders = EXPERIMENTS, written, *(above / written for above in run.path.absolute().parents)
     places = (
         run.path / CATALOG_FOLDER / Path(scenario.catalog).name,
+        run.path / CATALOG_FOLDER,  # the copy of a Hypatia folder
         *(folder / scenario.catalog for folder in folders),
     )
     script = run.path / Path(scenario.script).name
-    found = list(filter(Path.is_file, places))
+    found = {path: contents for path in places if (contents := catalog_contents(scenario, path))}
     files = {scenario.script: script.read_bytes()} if script.is_file() else {}
     files |= _modules_of(script)
     for index, trace in enumerate(scenario.traces or ()):
@@ -298,8 +307,8 @@ def catalog_of(run: SavedRun) -> Path:
         if not (copy := run.path / _copy_of(name, scenario)).is_file():
             raise InputError("bad-run", f"the catalogue {name} is gone; put the original at {copy}")
         files[name] = copy.read_bytes()
-    for path in found:
-        if has_files(run.path, run.record, {**files, scenario.catalog: path.read_bytes()}):
+    for path, contents in found.items():
+        if has_files(run.path, run.record, files | contents):
             return path
     why = "has changed since" if found else "is gone"
     if found and others:
@@ -426,7 +435,7 @@ def _copy_of(name: str, scenario: Scenario) -> Path:
     base = Path(name).name
     if name.startswith(MODULE_KEY):
         return Path(name.removeprefix(MODULE_KEY))
-    if name == scenario.catalog:
+    if name == scenario.catalog or name in hypatia_names(scenario):
         return Path(CATALOG_FOLDER, base)
     if name == scenario.true_catalog:
         return Path(TRUE_CATALOG_FOLDER, base)
@@ -466,7 +475,9 @@ def _with_copies(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
     return replace(
         with_version_files(scenario, path).with_true_catalog(path(scenario.true_catalog)),
         script=path(scenario.script),
-        catalog=path(scenario.catalog),
+        catalog=CATALOG_FOLDER
+        if hypatia_names(scenario) & files.keys()
+        else path(scenario.catalog),
         traces=scenario.traces
         and tuple(replace(trace, file=path(trace.file)) for trace in scenario.traces),
         link=replace(link, isl=function(link.isl), routing=function(link.routing), sources=UNSET),
@@ -581,4 +592,5 @@ def decode_record(text: bytes) -> RunRecord:
 
 def folder_name(name: str) -> str:
     """Return a scenario's name with the characters that are unsafe in a folder name replaced."""
-    return "".join(c if c.isalnum() or c in "._-" else "-" for c in name).strip(".") or "run"
+    safe = "".join(c if c.isalnum() or is_mark(c) or c in "._-" else "-" for c in name)
+    return safe.strip(".") or "run"

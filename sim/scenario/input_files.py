@@ -8,9 +8,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from meshd.base.intake.text import Document, decode
-from meshd.host.adapters.sky_files import read_sky_documents
+from meshd.host.adapters.sky_files import hypatia_files, read_sky_documents
 from meshd.orbits.contacts.booking_check import BookingList
 from meshd.orbits.sky.elements import RejectedEntry
+from meshd.orbits.sky.formats.hypatia import FILES
 from meshd.queries.interchange.bookings import read_bookings
 from protocols.errors import InputError
 from sim.scenario.actions import Action, NodeSelector, PublishSky, Submit
@@ -37,6 +38,18 @@ def read_documents(
             raise InputError("unreadable-file", f"{path} is a folder: pack it as one zip file")
         else:
             yield from read_sky_documents([path])
+
+
+def catalog_contents(scenario: Scenario, path: Path) -> dict[str, bytes]:
+    """Read a scenario's catalogue at `path`, keyed by its name or by its `hypatia_names`."""
+    if path.is_file():
+        return {scenario.catalog: path.read_bytes()}
+    return {f"{scenario.catalog}/{each.name}": each.read_bytes() for each in hypatia_files(path)}
+
+
+def hypatia_names(scenario: Scenario) -> set[str]:
+    """Return the paths that the files of a scenario's catalogue have if it is a Hypatia folder."""
+    return {f"{scenario.catalog}/{name}" for name in FILES}
 
 
 def read_booking_files(scenario: Scenario, folder: Path, names: NodeSelector) -> BookingList:

@@ -425,7 +425,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     constellation: str = ""
     """A preset, such as `iridium`, or a constellation code."""
     catalog: str = ""
-    """A file of orbital elements next to the scenario."""
+    """A file of orbital elements, or a Hypatia folder, next to the scenario."""
     stations: tuple[str, ...] = ()
     """The ground stations of a `constellation` or `catalog`: cities, or your own stations."""
     members: tuple[str, ...] = ()

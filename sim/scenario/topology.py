@@ -11,7 +11,13 @@ from pathlib import Path
 import msgspec
 
 from meshd.base.intake.functions import UserFunction
-from meshd.host.adapters.sky_files import check_memory, load_stations, read_sky_documents
+from meshd.host.adapters.sky_files import (
+    check_memory,
+    hypatia_files,
+    load_sky,
+    load_stations,
+    read_sky_documents,
+)
 from meshd.orbits.contacts import (
     ContactPlan,
     LinkPolicy,
@@ -296,7 +302,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
         return Topology(stations, grounded, None, sky, policy, folder=folder, lattice=lattice)
     kinds = dict(zip(sky.names, sky.kinds, strict=True))
     satellites = tuple(name for name in sky.names if kinds[name] == "satellite")
-    if not scenario.catalog:  # for a catalogue, `_sky` has already applied the subset
+    if not scenario.catalog or sky.wiring:  # `_sky` applies the subset to other catalogues
         satellites = _subset(scenario.subset, satellites)
     names = (*satellites, *(station.name for station in sky.stations))
     _check_size(scenario, len(names))
@@ -452,6 +458,9 @@ def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
     with at_key("constellation" if scenario.constellation else "catalog"):
         if scenario.constellation:
             return LoadedSky(sky_from_preset(scenario.constellation, stations))
+        is_inline = scenario.catalog in dict(scenario.inline_files or ())
+        if not is_inline and hypatia_files(folder / scenario.catalog):
+            return load_sky([str(folder / scenario.catalog)], stations)
         rules = scenario.link.rules or SKY_RULES
         select = partial(_subset, scenario.subset)
         documents = read_documents(scenario, folder, [scenario.catalog])

@@ -43,7 +43,7 @@ from sim.scenario.draws import with_drawn_epoch
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
-from sim.scenario.input_files import version_files, with_version_files
+from sim.scenario.input_files import hypatia_names, version_files, with_version_files
 from sim.scenario.modes import mode_of
 from sim.scenario.overrides import Override, with_overrides
 from sim.scenario.schema import Scenario
@@ -241,12 +241,16 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
         yield ScenarioFile(document.path, text, scenario)
         return
     published = version_files(scenario)
+    in_folder = hypatia_names(scenario) & trial.files.keys()
+    catalog = "hypatia-catalog" if in_folder else Path(scenario.catalog).name
     with tempfile.TemporaryDirectory(prefix="meshsim-") as folder:
         for name, data in trial.files.items():
             if name != scenario.catalog and name in (scenario.true_catalog, *published):
                 continue  # Its file name may be that of another catalogue.
             is_module = name.startswith(MODULE_KEY)
             path = Path(folder, name.removeprefix(MODULE_KEY) if is_module else Path(name).name)
+            if name in in_folder:
+                path = Path(folder, catalog, path.name)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
         if (name := scenario.true_catalog) in trial.files:
@@ -262,7 +266,7 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
         scenario = with_version_files(scenario, lambda name: str(copies.get(name, name)))
         if scenario.script:
             _link_data((document.folder / scenario.script).absolute().parent, Path(folder))
-        names = {"script": Path(scenario.script).name, "catalog": Path(scenario.catalog).name}
+        names = {"script": Path(scenario.script).name, "catalog": catalog}
         yield ScenarioFile(Path(folder) / document.path.name, text, replace(scenario, **names))
 
 

@@ -44,14 +44,21 @@ def load_sky(
             `sky_from_documents` and `sky_from_hypatia`.
     """
     given = [Path(path).expanduser() for path in paths]
-    if any((path / SATELLITES).is_file() for path in given):
+    if any(map(hypatia_files, given)):
         if len(given) > 1:
             raise InputError(
                 "bad-hypatia", "a Hypatia folder is a complete constellation: give it alone"
             )
-        files = [given[0] / name for name in FILES if (given[0] / name).is_file()]
+        files = hypatia_files(given[0])
         return sky_from_hypatia({path.name: read_user_text(path) for path in files}, stations)
     return sky_from_documents(read_sky_documents(given), stations, rules)
+
+
+def hypatia_files(path: Path) -> list[Path]:
+    """Return the files that are read from a Hypatia folder, or [] if the path is no such folder."""
+    if not (path / SATELLITES).is_file():
+        return []
+    return [path / name for name in FILES if (path / name).is_file()]
 
 
 def read_sky_documents(paths: Sequence[Path]) -> Iterator[Document | RejectedEntry]:

@@ -214,6 +214,8 @@ def _read_all(
             content = read_document(document, rules)
         except InputError as error:
             refused.append(RejectedEntry(0, "", error.code, error.message, document.file))
+            if document.file.rpartition("/")[2] == hypatia.LINKS:
+                warnings.append(f"{document.file}: for Hypatia's links, give the unpacked folder")
             continue
         warnings += filter(None, [document.warning])
         if isinstance(content, Catalog):
