@@ -140,8 +140,16 @@ class _Inspection:
             if (answer := self._answer_to(wanted))
             for run in answer[1].runs
             if run.shard < len(rows)
+            if wanted.question.tails or self._is_current(wanted, rows[run.shard], run.epoch)
         ]
         return tuple(sorted(runs, key=lambda each: (each.row, each.run.epoch)))
+
+    def _is_current(self, wanted: RunsWanted, number: int, epoch: int) -> bool:
+        """Return whether a run is a row's latest. Of an earlier one, only the output matters."""
+        job = self._job
+        if child := job.split.latest.get(number) if job.split else None:
+            return child.name == wanted.question.job
+        return (job.shards[number].holder, job.shards[number].epoch) == (wanted.node, epoch)
 
     def warnings(self) -> tuple[str, ...]:
         names: dict[str, set[str]] = {}

@@ -53,11 +53,11 @@ def running(shards: int = 1, slots: int = 1):
     return world, job
 
 
-def inspect(world: World, job, shard: int | None = None, at: str = "ground"):
+def inspect(world: World, job, shard: int | None = None, at: str = "ground", tails: bool = True):
     answers = []
     watcher = RequestWatcher()
     watcher.on_answer = answers.append
-    world.requests.ask(ClientRequest(at, RunsInspection(job, shard, tails=True), "logs"), watcher)
+    world.requests.ask(ClientRequest(at, RunsInspection(job, shard, tails), "logs"), watcher)
     world.run_while(lambda: not answers, world.now + MINUTE)
     return answers[0]
 
@@ -90,6 +90,14 @@ def test_a_stopped_run_keeps_its_output_and_sends_nothing_until_someone_asks(sen
     world.node("sat").scheduler.runner.stopped.by_run.clear()  # as after a restart
     world.run_for(SECOND)
     assert inspect(world, job).runs[0].run == answer.runs[0].run
+
+
+def test_an_earlier_lease_gives_its_output_but_not_the_state_of_its_shard() -> None:
+    world, job = running()
+    earlier = stopped_runs.StoppedRun((job, 0, 9), world.host("ground").id, SECOND)
+    world.node("sat").scheduler.runner.stopped.by_run["other"] = earlier
+    assert states(inspect(world, job)) == [("running", 10), ("stopped", 1)]
+    assert states(inspect(world, job, tails=False)) == [("running", 10)]
 
 
 def test_a_holder_out_of_contact_is_named_and_answers_once_at_its_next_pass(sent) -> None:
