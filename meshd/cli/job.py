@@ -24,7 +24,9 @@ from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_failures import with_failed_shard
 from meshd.cli.job_ls import describe_status
+from meshd.cli.job_reuse import advise_rerun, describe_reuse, may_reuse
 from meshd.cli.job_words import (
+    PHASES_WITH_RESULT,
     REASSIGNMENTS,
     candidate_columns,
     describe_completion,
@@ -344,7 +346,7 @@ def _print_plan(answer: dict[str, Any]) -> None:
         "WHY": "why",
     }
     print_records(rows, columns, "no shard would run")
-    if answer.get("reused"):
+    if answer.get("reused") or any(row.get("runs_because") for row in rows):
         print_line(f"{format_count(len(answer['reused']), 'shard')} would be reused")
     energy = "unknown: the nodes do not report it"
     if answer["energy_j"] is not None:
@@ -408,11 +410,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
                 f"{describe_status(answer)}{': ' + answer['message'] if answer['message'] else ''}",
             ),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
-            *(
-                [("reused", format_count(answer["reused"], "shard"))]
-                if answer.get("reused")
-                else []
-            ),
+            *([("reused", format_count(answer["reused"], "shard"))] if may_reuse(answer) else []),
             *([("waits for", wait)] if wait else []),
             *([("follows", answer["outputs_of"])] if answer.get("outputs_of") else []),
             *([("cancelled by", by["description"])] if by else []),
@@ -568,18 +566,21 @@ def _report_wait(job: dict[str, Any], reported: dict[str, str]) -> None:
 def job_failure(job: dict[str, Any]) -> MeshError:
     """Return the error for a job that failed or was cancelled, which says what to do next."""
     name = job["job"]
-    done = f"{job['counts']['delivered']} of {job['shards']} shards were done"
+    finished = sum(job["counts"][phase] for phase in PHASES_WITH_RESULT)
+    done = f"{finished} of {job['shards']} shards were done"
     if job["status"] == "cancelled":
-        return MeshError("job-failed", f"{name} was cancelled; {done}")
+        lines = [f"{name} was cancelled; {done}", *describe_reuse(job)]
+        return MeshError("job-failed", "\n".join(lines))
     reason = f": {job['message']}" if job["message"] else ""
     if "\n" in reason:  # The program's own lines start on a line of their own.
         reason = re.sub(r"\A(: [^:\n]*:) ", "\\1\n", reason)
     lines = [
         *_indented(f"{name} failed ({job['code']}){reason}"),
         f"{done}; each shard: meshd job show {name}",
+        *describe_reuse(job),
         f"what the shards wrote: meshd job logs {name}",
         f"the results so far: meshd job result {name} --partial",
-        f"to run the rest again: meshd job retry {name}",
+        *advise_rerun(job),
     ]
     return MeshError("job-failed", "\n".join(lines))
 

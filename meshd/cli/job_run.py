@@ -36,6 +36,7 @@ from meshd.cli.job_options import (
     with_option_groups,
 )
 from meshd.cli.job_result import mention_out_files
+from meshd.cli.job_reuse import describe_reuse
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.job_words import followed_log
 from meshd.cli.output import Home, Json, format_count, print_result
@@ -303,6 +304,8 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
             if not shown:
                 _print_outputs(client, client.outputs(job, partial=True))
         raise job_failure(with_failed_shard(state, log.recent + shown.decode(errors="replace")))
+    for line in describe_reuse(state):
+        print_status(line)
     rows = client.outputs(job)
     mention_out_files(job, rows)
     if not shown:

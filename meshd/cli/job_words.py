@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from meshd.cli.job_reuse import may_reuse
 from meshd.cli.output import Columns, format_bytes, format_count, format_duration, format_ms
 from meshd.client.connection import Client, job_path
 from protocols.errors import MeshError
@@ -159,7 +160,7 @@ def followed_log(client: Client, job: str, *, live: bool) -> Iterator[dict[str, 
 
 def describe_completion(job: dict[str, Any]) -> str:
     """Say how many shards a completed job has had, how long it took, and on how many nodes."""
-    reused = f", {job['reused']} reused" if job.get("reused") else ""
+    reused = f", {job['reused']} reused" if may_reuse(job) else ""
     reassigned = f", {job['replaced']} reassigned" if job["replaced"] else ""
     return (
         f"{job['job']} {job['name']}: {format_count(job['shards'], 'shard')} in "

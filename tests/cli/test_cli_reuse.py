@@ -20,6 +20,15 @@ after = ["draw"]
 takes = "all"
 """
 
+LARGE_OUTPUT = """
+retries = 0
+[stages.prepare]
+command = ["echo"]
+[stages.write]
+command = ["head", "-c", "1200000", "/dev/zero"]
+after = ["prepare"]
+"""
+
 
 def test_the_plan_says_what_will_run_and_the_job_shows_what_was_reused(mesh, tmp_path):
     home = mesh["carol"]
@@ -74,3 +83,28 @@ def test_a_following_job_reuses_the_shards_whose_inputs_have_only_moved(mesh, tm
         assert [row["reused"] for row in carol.job("next-a")["shard_list"]] == [False, True]
     finally:
         carol.unpublish("moved/*")
+
+
+def test_job_run_says_how_many_shards_it_reused_even_if_none(mesh):
+    def run(word, *options):
+        return meshd("job", "run", *options, "--", "echo", word, MESHD_HOME=str(mesh["carol"]))
+
+    assert "reused" not in run("same", "--id", "echo-1").err
+    for word, count in (("same", 1), ("other", 0)):
+        again = run(word, "--reuse", "echo-1")
+        assert again.out == f"{word}\n", again.err
+        assert f"reused {count} of 1 shard" in again.err
+
+
+@pytest.mark.extended
+def test_the_advice_after_a_limit_finishes_the_job(mesh, tmp_path):
+    file = tmp_path / "large.toml"
+
+    def submit(output_mb, *options):
+        file.write_text(f"{LARGE_OUTPUT}limits = {{ output_mb = {output_mb} }}")
+        return meshd("job", "submit", str(file), *options, home=mesh["carol"])
+
+    error = submit(1, "--id", "large-1").err
+    assert "1 of 2 shards were done" in error and "job retry" not in error
+    assert "limits.output_mb" in error and "--reuse large-1" in error
+    assert "1 reused" in submit(2, "--reuse", "large-1").out

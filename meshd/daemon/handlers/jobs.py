@@ -568,6 +568,7 @@ class JobsApi(JobResults):
             wait=wait,
             led_by=other_leader(self._context, view) if is_running else None,
             outputs_of=row.spec.outputs_of.job if row.spec.outputs_of else None,
+            reuse=row.spec.reuse or None,
             reused=sum(bool(each.reused) for each in view.rows) if row.reuses else 0,
             cancelled_by=self._requester(by) if by else None,
             warnings=[*(row.warnings or ()), *run_warnings],

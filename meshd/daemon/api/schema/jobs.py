@@ -188,6 +188,8 @@ class JobSummary(msgspec.Struct):
     """Identity of the job that this one follows, or null. Until that has completed, `shards` counts
     those for one output, and `deadline` is the latest that it can become.
     """
+    reuse: str | None
+    """Identity of the earlier job whose shards this one may reuse, or null."""
     reused: int
     """Number of shards that take the output of an earlier run instead of running."""
 
