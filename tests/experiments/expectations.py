@@ -13,8 +13,10 @@ from sim.emulator.driver import emulate, prepare_emulation
 from sim.emulator.support import missing_support
 from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.metrics import evaluate_expectations, is_built_in
+from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
+from sim.scenario.overrides import with_overrides
 from tests.sim.modes.drawn_traffic import differences
 
 HASHES_FILE = Path(__file__).with_name("trace_hashes.json")
@@ -41,8 +43,7 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
     if document.scenario.programs:
         return _unmet_in_emulator(document)
     outcome = run_experiment(in_full(document), "heap", seed=1)
-    clauses = evaluate_expectations(document.scenario, outcome)
-    missed = [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
+    missed = _missed(document, outcome)
     if mode_of(document.scenario, document.folder, "heap") != "full":
         missed += differences(outcome, run_experiment(document, "heap", seed=1), MILLISECOND)[:3]
     missed += [f"{own} replaces a built-in metric" for own in outcome.measured if is_built_in(own)]
@@ -50,6 +51,18 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
         renew(name, outcome.trace_hash)
     elif outcome.trace_hash != hashes().get(name):
         missed.append(f"trace {outcome.trace_hash}, not {hashes().get(name)}")
+    return (*missed, *outcome.broken)
+
+
+def unmet_with(name: str, changes: dict[str, str]) -> tuple[str, ...]:
+    """Run an experiment with invariants and the changes of `--set`, and return what it missed."""
+    document = open_scenario(name)
+    overrides = [("invariants", "true"), *changes.items()]
+    document = document.with_scenario(with_overrides(document.scenario, overrides))
+    outcome = run_experiment(document, "heap", seed=1)
+    missed = _missed(document, outcome)
+    if not any(curve.points for curve in outcome.curves):
+        missed.append("it draws no figure")
     return (*missed, *outcome.broken)
 
 
@@ -74,6 +87,9 @@ def _may_use_bbr() -> bool:
 def _unmet_in_emulator(document: ScenarioFile) -> tuple[str, ...]:
     """Run an experiment with programs, which has no trace hash and needs an idle computer."""
     outcome, _ = emulate(prepare_emulation(document, seed=1))
+    return (*_missed(document, outcome), *outcome.broken)
+
+
+def _missed(document: ScenarioFile, outcome: Outcome) -> list[str]:
     clauses = evaluate_expectations(document.scenario, outcome)
-    missed = [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
-    return (*missed, *outcome.broken)
+    return [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
