@@ -67,7 +67,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     A message that carries no rows and no new version is a heartbeat.
     """
 
-    optional_items = 3
+    optional_items = 4
 
     job: Job_
     term: Term
@@ -95,6 +95,8 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
 
     It is None if the sender runs release 0.5.0 or earlier.
     """
+    successor: Node_ | None = None
+    """The member that is to start an election at once because the sender resigns, or None."""
 
 
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):

@@ -3,6 +3,6 @@
 Start with `raft`, whose `RaftNode` is one member of a Raft group. `state` defines what a member
 persists and what its methods return, `leader` tracks the progress of each follower,
 `admission` decides when a node without a record may vote, and `reconfiguration` replaces failed
-members. The rows of the record are opaque here: `meshd.scheduler.jobs` defines their meaning and
-runs one Raft group for each job.
+members. `register` is the one row that can be replaced. The rows are otherwise opaque here:
+`meshd.scheduler.jobs` defines their meaning and runs one Raft group for each job.
 """

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from dataclasses import dataclass, field
 
 from meshd.base.waits import Pace
+from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
 from protocols.guard import NOBODY, AppendReply, AppendRows, Incarnation, Version
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
@@ -89,7 +90,7 @@ class LeaderState:
     formed: Version = 1
     """The first version that contains the current membership."""
     changed: dict[str, Version] = field(default_factory=dict)
-    """The version in which each row was written, by row key and oldest first."""
+    """The version in which each row was last written, by row key and oldest first."""
     followers: dict[NodeId, FollowerProgress] = field(default_factory=dict)
 
     def set_followers(self, nodes: tuple[NodeId, ...], now: Instant) -> None:
@@ -97,6 +98,12 @@ class LeaderState:
         self.followers = {
             node: self.followers.get(node) or FollowerProgress(now, now, now) for node in nodes
         }
+
+    def on_written(self, rows: dict[str, bytes], version: Version) -> None:
+        """Record the rows of a new state. A replaced register moves to the end of `changed`."""
+        if REGISTER_KEY in rows:
+            self.changed.pop(REGISTER_KEY, None)
+        self.changed |= dict.fromkeys(rows, version)
 
     def send_soon(self, now: Instant) -> None:
         """Schedule an immediate append to every follower that has no state in flight.

@@ -25,8 +25,8 @@ from meshd.scheduler.replication.leader import (
     next_heartbeat,
     retry_delay_ns,
 )
-from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, RaftNode, TripTime
-from meshd.scheduler.replication.state import END_KEY, HardState, RaftOutput
+from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, RaftNode
+from meshd.scheduler.replication.state import END_KEY, HardState, RaftOutput, TripTime
 from protocols.guard import AppendReply, AppendRows, NodeHeartbeat, Session
 from protocols.types import MILLISECOND, Duration, Instant, JobId, NodeId
 

@@ -1,4 +1,4 @@
-"""Raft consensus for the record of one job, which is a set of write-once rows.
+"""Raft consensus for the record of one job: write-once rows, and one replaceable `register`.
 
 `RaftNode` is one member of the group. It follows Raft (Ongaro and Ousterhout 2014), but replicates
 a single versioned state instead of a log. Each state is numbered (term, version) and replaces the
@@ -20,7 +20,7 @@ must persist before it sends the messages. `reconfiguration` decides which nodes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container
 
 import msgspec
 from msgspec.structs import replace
@@ -34,6 +34,7 @@ from meshd.scheduler.replication.leader import (
     LeaderState,
     split_append,
 )
+from meshd.scheduler.replication.register import REGISTER_KEY, Register, register_faults
 from meshd.scheduler.replication.state import (
     END_KEY,
     NO_STATE,
@@ -41,7 +42,9 @@ from meshd.scheduler.replication.state import (
     HardState,
     PartialState,
     RaftOutput,
+    RowCheck,
     StateVersion,
+    TripTime,
 )
 from protocols.appended import shortened
 from protocols.guard import (
@@ -73,19 +76,6 @@ LEARNER_NS = 30 * SECOND
 HEAD_KEY = ""
 """The reserved row key under which the `HardState` is persisted alongside the job's rows."""
 
-TripTime = Callable[[NodeId, Instant], Duration]
-"""A function that predicts the one-way delay to a node for a message sent at a given time.
-
-The delay leaves out any time spent waiting for a contact.
-"""
-
-RowCheck = Callable[[Mapping[str, bytes], Mapping[str, bytes]], dict[str, str]]
-"""A function that validates received rows before a follower stores them.
-
-It takes the rows already stored and the new rows, and returns the reason why each invalid row is
-rejected, by key.
-"""
-
 
 class RaftNode:
     """One voting member or learner of the Raft group that replicates a job's record.
@@ -111,6 +101,7 @@ class RaftNode:
         self.pace = pace
         self.hard_state = HardState()
         self.rows: dict[str, bytes] = {}
+        self.register = Register()
         self.has_blobs = False
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
         self.admission = GuardianAdmission(me)
@@ -118,6 +109,8 @@ class RaftNode:
         """Whether a restart would make this node believe that its group is still forming."""
         self.is_retiring: Callable[[NodeId, Instant], bool] = lambda node, now: False
         """Returns whether a node is about to leave for good, and so must give up its role."""
+        self.hands_over = False
+        """Whether a retiring leader names a successor, which skips its timeout (TimeoutNow)."""
         self.gaps = GapWaits()
         """The predicted gaps towards the other members. By default there are none."""
         self.catch_up_ns = CATCH_UP_NS
@@ -200,12 +193,12 @@ class RaftNode:
         return self.rows | self._pending
 
     def committed_rows(self, known: Container[str]) -> dict[str, bytes]:
-        """Return the committed rows whose keys are not in `known`. Only valid on the leader."""
+        """Return the leader's committed write-once rows whose keys are not in `known`."""
         assert self._leader is not None
         changed = self._leader.changed
         settled = self.hard_state.settled
         fresh = (key for key in self.rows if key not in known and changed.get(key, 1) <= settled)
-        return {key: self.rows[key] for key in fresh}
+        return {key: self.rows[key] for key in fresh if key != REGISTER_KEY}
 
     def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
         """Return the responsive learners that are admitted and have the job's rows and blobs.
@@ -291,6 +284,7 @@ class RaftNode:
         self.hard_state = hard_state
         self._is_stored_as_forming = is_forming(hard_state)
         self.rows = rows
+        self._note_commit(hard_state.settled)
         self.election_at = now + self.election_timeout_ns(now)
         if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
             version = hard_state.held.version
@@ -307,11 +301,14 @@ class RaftNode:
         """Propose rows for commitment. Only the leader may call this.
 
         Rows that are proposed while a state is being committed are batched into the next state.
-        Rows are write-once: a key that is already stored or proposed keeps its first value.
+        A key that is already stored or proposed keeps its first value, except for `REGISTER_KEY`,
+        which takes the last. This node must have the blob that the register names.
         """
         output = RaftOutput()
         new = {key: value for key, value in rows.items() if key not in self.rows}
         self._pending = new | self._pending
+        if REGISTER_KEY in rows:
+            self._pending[REGISTER_KEY] = rows[REGISTER_KEY]
         self._advance(output, now)
         return output
 
@@ -378,7 +375,9 @@ class RaftNode:
         due = self.next_deadline()
         if due is None or due > now:
             return output
-        if self._must_make_way(now):
+        if successor := self._successor(now):
+            if self.hands_over:
+                self._send_due(output, now, successor)
             self._follow(None, self.hard_state.term, now)
             self._persist(output)
         elif self._leader is not None:
@@ -393,12 +392,13 @@ class RaftNode:
             self._start_election(output, now)
         return output
 
-    def _must_make_way(self, now: Instant) -> bool:
-        """Return whether this leader is retiring, and a voter that stays is ready to be elected."""
+    def _successor(self, now: Instant) -> NodeId | None:
+        """Return a voter that stays and is ready to be elected, if this leader is retiring."""
         if self._leader is None or not self.is_retiring(self.me, now) or self.is_job_ended:
-            return False
+            return None
         current = {*self._leader.holders(self.hard_state.held)} & {*self.hard_state.members}
-        return any(self.followers[n].has_blobs and not self.is_retiring(n, now) for n in current)
+        ready = (n for n in current if self.followers[n].has_blobs and not self.is_retiring(n, now))
+        return min(ready, default=None)
 
     # --- the leader -----------------------------------------------------------------------------
 
@@ -464,7 +464,7 @@ class RaftNode:
         version = self.hard_state.held.version + 1
         self.hard_state = replace(self.hard_state, held=StateVersion(self.hard_state.term, version))
         self.rows |= rows
-        self._leader.changed |= dict.fromkeys(rows, version)
+        self._leader.on_written(rows, version)
         self._leader.set_followers(self.others, now)
         self._leader.send_soon(now)
         self._commit()
@@ -479,18 +479,26 @@ class RaftNode:
         if self.is_committed or not state.is_majority({self.me, *self._leader.holders(state.held)}):
             return False
         self.hard_state = replace(state, settled=state.held.version)
+        self._note_commit(state.held.version)
         return True
 
-    def _send_due(self, output: RaftOutput, now: Instant) -> None:
-        """Send missing rows, or a heartbeat, to every follower whose send timer has expired."""
+    def _note_commit(self, settled: int) -> None:
+        """Take the stored register as committed if `settled`, a version of its term, covers it."""
+        if settled >= self.hard_state.held.version:
+            self.register.committed = self.rows.get(REGISTER_KEY)
+
+    def _send_due(self, output: RaftOutput, now: Instant, successor: NodeId | None = None) -> None:
+        """Send missing rows or a heartbeat to each follower that is due, or to all if resigning."""
         assert self._leader is not None
         for node, progress in self._followers_to_tell.items():
-            if progress.next_send_at > now:
+            if progress.next_send_at > now and successor is None:
                 continue
             if self.gaps.try_send(node, now):
                 parts = self._leader.append_messages(self.job, node, self.hard_state, self.rows)
                 admits = self.admission.quote(node, progress)
-                output.messages += [(node, replace(part, admits=admits)) for part in parts]
+                output.messages += [
+                    (node, replace(part, admits=admits, successor=successor)) for part in parts
+                ]
                 self._leader.on_sent(node, now, self._trip_ns(node, now), len(parts))
             else:
                 progress.next_send_at = min(self.gaps.excused_until(node), now + RECHECK_NS)
@@ -547,26 +555,31 @@ class RaftNode:
                 return
             self._follow(source, append.term, now)
             self._persist(output)
-        self._candidacy = None
-        self.election_at = now + self.election_timeout_ns(now)
+        if not self.register.is_starved:
+            self._candidacy = None
+            self.election_at = now + self.election_timeout_ns(now)
         if state.acknowledged is None and self.admission.must_refuse(source, append):
             if state.is_provisional:
                 self._forget(output)
             self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
             output.messages.append((source, self._append_reply()))
             return
-        lacks_base = self._store(append, output)
+        lacks_base = self._store(source, append, output)
         state = self.hard_state
         if state.is_provisional and (
             self.is_job_ended or self.admission.is_admitted_by(append, state)
         ):
             self.hard_state = replace(state, is_provisional=None)
             self._persist(output)
-        if not output.refused:  # Stay silent about invalid rows, so the leader replaces this node.
+        if not (output.refused or self.register.is_starved):  # A silent follower gets replaced.
             output.messages.append((source, self._append_reply(lacks_base)))
+        if append.successor is not None:
+            self._follow(None, append.term, now)
+            if append.successor == self.me:
+                self.election_at = now
 
-    def _store(self, append: AppendRows, output: RaftOutput) -> bool:
-        """Store the state in an append once all of its parts have arrived and passed validation.
+    def _store(self, source: NodeId, append: AppendRows, output: RaftOutput) -> bool:
+        """Store the state in an append once it is complete and valid, and its blob is here.
 
         Returns:
             True if the append is a delta against a version that this node lacks, so that the leader
@@ -580,18 +593,22 @@ class RaftNode:
             self.hard_state = replace(state, settled=append.settled)
             if self.is_job_ended:
                 self._persist(output)
+        if append.term == state.held.term:
+            self._note_commit(append.settled)
         if version <= state.held:
             return False
         if append.base and (state.held.term != append.term or state.held.version < append.base):
             return True
         identity = (append.term, append.version, append.base)
         rows = self._partial.add(identity, append.part, append.parts, append.rows)
-        if rows is None:  # Parts are missing. Keep waiting for them until the job's deadline.
-            ends_at = max(state.ends_at, append.ends_at)
-            self.hard_state = replace(self.hard_state, ends_at=ends_at)
-            return False
-        output.refused = self._check(self.rows if append.base else {}, rows)
+        if rows is not None:
+            held = self.rows if append.base else {}
+            output.refused = self._check(held, rows) or register_faults(rows)
         if output.refused:
+            return False
+        if rows is None or self.register.defer(source, append, rows):
+            ends_at = max(state.ends_at, append.ends_at)  # Wait for the rest until the deadline.
+            self.hard_state = replace(self.hard_state, ends_at=ends_at)
             return False
         had_ended = self.is_job_ended  # A later leader may not know yet that the end is committed.
         if not append.base:
@@ -599,18 +616,9 @@ class RaftNode:
             self.rows = {}
         self.rows |= rows
         output.rows |= rows
-        self.hard_state = HardState(
-            term=state.term,
-            voice=state.voice,
-            held=version,
-            settled=append.version if had_ended and END_KEY in self.rows else append.settled,
-            members=append.members,
-            before=append.before,
-            ends_at=append.ends_at,
-            absent=append.absent,
-            dropped=state.dropped if state.dropped and state.dropped > version else None,
-            is_provisional=True if state.acknowledged is None else None,
-        )
+        settled = append.version if had_ended and END_KEY in self.rows else append.settled
+        self.hard_state = state.after_storing(append, settled)
+        self._note_commit(settled)
         self._persist(output)
         return False
 
@@ -623,6 +631,7 @@ class RaftNode:
     def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
         """Become a follower in `term`. `leader` is None if the leader is not known yet."""
         self._leader = self._candidacy = None
+        self.register.stop_waiting()
         self._pending = {}
         self._next_members = ()
         self._learners = ()
@@ -639,6 +648,7 @@ class RaftNode:
         self.rows = {}
         self.has_blobs = False
         self._partial = PartialState()
+        self.register = Register(self.register.stored_blobs)
         state = self.hard_state
         self.hard_state = HardState(
             term=state.term, voice=state.voice, ends_at=state.ends_at, dropped=state.acknowledged

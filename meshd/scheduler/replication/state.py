@@ -5,7 +5,7 @@ The module also splits a large state into messages and reassembles it.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -13,8 +13,8 @@ import msgspec
 
 from protocols.appended import LastFieldOptional
 from protocols.bounds import PARTS_MAX, ROW_BYTES_MAX
-from protocols.guard import Members, RaftMessage, Row, Term, Version
-from protocols.types import Instant, NodeId
+from protocols.guard import AppendRows, Members, RaftMessage, Row, Term, Version
+from protocols.types import Duration, Instant, NodeId
 
 END_KEY = "end"
 """Key of the row that records the end of a job. A state that contains it is the last one."""
@@ -23,6 +23,19 @@ PART_BYTES = 131_072
 """Target size of the rows in one append message.
 
 It leaves enough headroom that the message fits in a packet even with the largest possible row.
+"""
+
+TripTime = Callable[[NodeId, Instant], Duration]
+"""A function that predicts the one-way delay to a node for a message sent at a given time.
+
+The delay leaves out any time spent waiting for a contact.
+"""
+
+RowCheck = Callable[[Mapping[str, bytes], Mapping[str, bytes]], dict[str, str]]
+"""A function that validates received rows before a follower stores them.
+
+It takes the rows already stored and the new rows, and returns the reason why each invalid row is
+rejected, by key.
 """
 
 
@@ -78,6 +91,22 @@ class HardState(LastFieldOptional, frozen=True):
         if self.dropped is None:
             return self.held if self.held.version and not self.is_provisional else None
         return max(self.held, self.dropped)
+
+    def after_storing(self, append: AppendRows, settled: Version) -> HardState:
+        """Return the metadata of this follower once it has stored the state in an append."""
+        version = StateVersion(append.term, append.version)
+        return HardState(
+            term=self.term,
+            voice=self.voice,
+            held=version,
+            settled=settled,
+            members=append.members,
+            before=append.before,
+            ends_at=append.ends_at,
+            absent=append.absent,
+            dropped=self.dropped if self.dropped and self.dropped > version else None,
+            is_provisional=True if self.acknowledged is None else None,
+        )
 
     def with_absent(self, node: NodeId, is_absent: bool) -> HardState:
         """Return this state with `node` added to the absent members, or removed from them."""

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
-from meshd.scheduler.replication.leader import FollowerProgress
+from meshd.scheduler.replication.leader import FollowerProgress, LeaderState
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.register import Register
 from meshd.scheduler.replication.state import HardState, PartialState
 from protocols.guard import TERM_MAX
 from tests.mutants.acceptance import blank_guardian_votes
@@ -87,6 +88,21 @@ def first_part_is_enough(original):
     return lambda self, identity, part, parts, rows: original(self, identity, part, 1, rows)
 
 
+def blob_is_not_awaited(original):
+    return lambda self, source, append, rows: False
+
+
+def uncommitted_register_is_read(original):
+    return lambda self, settled: original(self, self.hard_state.held.version)
+
+
+def replacement_is_not_sent(original):
+    def on_written(self, rows, version):
+        original(self, {key: rows[key] for key in rows if key not in self.changed}, version)
+
+    return on_written
+
+
 BUGS = {
     make.__name__: partial(planted, owner, name, make)
     for owner, name, make in (
@@ -103,6 +119,9 @@ BUGS = {
         (HardState, "is_majority", minority_commits),
         (HardState, "is_majority", old_members_are_ignored),
         (PartialState, "add", first_part_is_enough),
+        (Register, "defer", blob_is_not_awaited),
+        (RaftNode, "_note_commit", uncommitted_register_is_read),
+        (LeaderState, "on_written", replacement_is_not_sent),
     )
 }
 """A function that returns a context in which the bug is planted, by the name of each bug."""

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode, RowCheck
-from meshd.scheduler.replication.state import HardState, RaftOutput, StateVersion, hard_states
+from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.state import (
+    HardState,
+    RaftOutput,
+    RowCheck,
+    StateVersion,
+    hard_states,
+)
+from protocols.cid import cid_of
 from protocols.guard import AppendReply, AppendRows, RaftMessage, RequestVote, Row, VoteReply
-from protocols.types import HOUR, MINUTE, JobId, NodeId
+from protocols.types import HOUR, MINUTE, Cid, JobId, NodeId
 
 JOB = JobId("job")
 """The id of the job that the member replicates."""
@@ -25,6 +34,15 @@ Message = TypeVar("Message", bound=RaftMessage)
 
 def nodes(names: str) -> tuple[NodeId, ...]:
     return tuple(map(NodeId, names))
+
+
+def blob_named(text: str) -> Cid:
+    return cid_of(text.encode())
+
+
+def register_row(text: str) -> dict[str, bytes]:
+    """Return a register whose value has a text, and names the blob with that text."""
+    return {REGISTER_KEY: msgpack.encode((blob_named(text), text))}
 
 
 class Member:
@@ -43,12 +61,14 @@ class Member:
         self.now = 0
         self.stored_state = replace(usual, **state)
         self.stored_rows = dict(rows)
+        self.blobs: set[Cid] = set()
         self._check = check
         self.restart()
 
     def restart(self) -> None:
         """Lose everything that is not on disk."""
         self.raft = RaftNode(NodeId("a"), JOB, lambda node, at: 0, self._check)
+        self.raft.register.stored_blobs = self.blobs
         self.raft.restore(self.stored_state, dict(sorted(self.stored_rows.items())), self.now)
         self.raft.has_blobs = bool(self.stored_rows)
 

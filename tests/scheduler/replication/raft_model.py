@@ -16,15 +16,18 @@ from itertools import combinations
 from typing import NamedTuple
 from unittest.mock import patch
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.replication import state as raft_state
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.register import REGISTER_KEY, blob_of
 from meshd.scheduler.replication.state import NO_STATE, RaftOutput, StateVersion, hard_states
 from protocols.guard import TERM_MAX, RaftMessage, RequestVote
-from protocols.types import HOUR, JobId, NodeId
+from protocols.types import HOUR, Cid, JobId, NodeId
+from tests.scheduler.replication.raft_member import blob_named, register_row
 from tests.state_search import SearchResult, search
 
 NOW = HOUR
@@ -78,7 +81,12 @@ class Bounds:
     memberships: tuple[str, ...] = ()
     """The groups to which a leader among their members may change, once the learners are ready."""
     keys: tuple[str, ...] = ("result",)
-    """The rows that any leader may propose, with its own name as the value."""
+    """The rows that any leader may propose, with its own name as the value.
+
+    To the register it appends its name instead, so that each value shows its whole history.
+    """
+    resigning: str = ""
+    """The nodes that may hand the lead over to a successor."""
     has_parts: bool = False
     """Whether each row travels in a message of its own."""
 
@@ -97,7 +105,19 @@ class Committed(NamedTuple):
     rows: frozenset[tuple[str, bytes]]
 
 
-Facts = frozenset[Led | Committed]
+class Read(NamedTuple):
+    """The fact that a node would answer with a value of the register."""
+
+    history: str
+    has_blob: bool
+
+
+Facts = frozenset[Led | Committed | Read]
+
+
+def history_in(value: bytes | None) -> str:
+    """Return the names of the leaders that have written a register, oldest first."""
+    return msgpack.decode(value)[1] if value else ""
 
 
 class Group(NamedTuple):
@@ -118,6 +138,7 @@ class Guardian:
     name: NodeId
     founders: dict[NodeId, int]
     disk: dict[str, bytes] = field(default_factory=dict)
+    blobs: tuple[Cid, ...] = ()
     starts: int = 0
 
     def start(self) -> None:
@@ -126,6 +147,7 @@ class Guardian:
         self.raft = RaftNode(self.name, JobId("job"), lambda node, at: 0)
         self.raft.admission.incarnation = GuardianMemory(self.starts).incarnation_for(self.raft.job)
         self.raft.admission.founders = lambda: founders
+        self.raft.hands_over = True
         if self.disk:
             rows = {key: value for key, value in sorted(self.disk.items()) if key != HEAD_KEY}
             self.raft.restore(hard_states.decode(self.disk[HEAD_KEY]), rows, NOW)
@@ -157,6 +179,18 @@ class Guardian:
                 return raft.wake(NOW)
             case ["create"]:
                 return raft.bootstrap({"job": b"job"}, 2 * NOW, NOW, tuple(self.founders))
+            case ["resign"]:
+                with patch.object(raft, "is_retiring", lambda node, now: node == self.name):
+                    return self.act("timer")
+            case ["fetch", outcome]:
+                blob = raft.register.deferred.blob
+                self._keep_blobs({*self.blobs, blob} if outcome == "succeeds" else {*self.blobs})
+                ready = raft.register.end_fetch(blob)
+                return self.receive(ready.source, ready.append) if ready else RaftOutput()
+            case ["propose", key] if key == REGISTER_KEY:
+                history = history_in(raft.register.committed) + self.name
+                self._keep_blobs({*self.blobs, blob_named(history)})
+                return raft.propose(register_row(history), NOW)
             case ["propose", key]:
                 return raft.propose({key: self.name.encode()}, NOW)
             case ["invite", names]:
@@ -167,6 +201,9 @@ class Guardian:
         self.start()
         return RaftOutput()
 
+    def _keep_blobs(self, blobs: set[Cid]) -> None:
+        self.blobs = self.raft.register.stored_blobs = tuple(sorted(blobs))
+
     def actions(self, bounds: Bounds) -> Iterator[str]:
         """Yield the local events that can occur now."""
         raft = self.raft
@@ -175,6 +212,12 @@ class Guardian:
             yield "timer"
         if self.name in bounds.faulty:
             yield from ("restart", "wipe")
+        if raft.register.deferred:
+            yield "fetch succeeds"
+            if self.name in bounds.faulty:
+                yield "fetch fails"
+        if raft.is_leader and self.name in bounds.resigning:
+            yield "resign"
         if raft.is_leader and raft.is_committed:
             yield from (f"propose {key}" for key in bounds.keys)
         for group in bounds.memberships if raft.is_membership_committed else ():
@@ -190,6 +233,8 @@ class Guardian:
             output = RaftOutput(output.rows).merge(raft.on_blobs_ready())
         written = self.disk | output.rows
         self.disk = {key: value for key, value in written.items() if value is not None}
+        values = (raft.register.committed, raft.rows.get(REGISTER_KEY))
+        self._keep_blobs({*self.blobs} & {*map(blob_of, values)})
         raft.election_at = 0
         for each in raft.followers.values():
             each.heard_at = each.since = each.timeout_ns = each.extra_ns = 0
@@ -199,13 +244,18 @@ class Guardian:
             each.is_quote_sent = True
         return [Sent(self.name, *each) for each in output.messages]
 
-    def facts(self) -> Iterator[Led | Committed]:
+    def facts(self) -> Iterator[Led | Committed | Read]:
         raft = self.raft
         if raft.is_leader:
             yield Led(raft.hard_state.term, self.name)
         if raft.is_committed:
             held = FINAL if raft.is_job_ended else raft.hard_state.held
-            yield Committed(held, frozenset(raft.rows.items()))
+            rows = dict(raft.rows)
+            history = history_in(rows.pop(REGISTER_KEY, None))
+            rows |= {f"write {number}": name.encode() for number, name in enumerate(history)}
+            yield Committed(held, frozenset(rows.items()))
+        if value := raft.register.committed:
+            yield Read(history_in(value), blob_of(value) in self.blobs)
 
     def situations(self) -> set[str]:
         """Name what is remarkable about this state, to show that a search's bounds reach it."""
@@ -220,6 +270,9 @@ class Guardian:
             "learner": bool(raft.rows) and self.name not in state.voters,
             "joint": bool(state.before),
             "parts": bool(raft._partial.parts),
+            "replacement": len({*history_in(raft.register.committed)}) > 1,
+            "starved": raft.register.is_starved,
+            "handover": self.name != "a" and bool(raft.rows) and state.voice is None,
             "end": raft.is_job_ended,
         }
         return {name for name, is_true in holds.items() if is_true}
@@ -339,4 +392,11 @@ def breach_in(facts: Facts) -> str | None:
     for (held, rows), (later_held, later_rows) in combinations(states, 2):
         if held == later_held or not {*rows} <= {*later_rows}:
             return f"{dict(rows)} and {dict(later_rows)} are both committed"
+    reads = sorted(fact for fact in facts if isinstance(fact, Read))
+    for read in reads:
+        if not read.has_blob:
+            return f"the register {read.history} is read without its blob"
+    for read, later in combinations(reads, 2):
+        if not later.history.startswith(read.history):
+            return f"the registers {read.history} and {later.history} are both read"
     return None

@@ -3,7 +3,7 @@
 CI runs the small searches as tests, and `make long` runs the large ones with this command.
 
 Between them, the searches cover lost, repeated and late messages, restarts, one wiped disk,
-learners, joint consensus and states in several parts.
+learners, joint consensus, states in several parts, a register with slow blobs, and a handover.
 """
 
 from __future__ import annotations
@@ -64,6 +64,14 @@ SMALL = {
         versions=5,
         candidates="b",
     ),
+    "register": Bounds(
+        opening=(*FORMED, ("a", "propose register")),
+        keys=("register",),
+        versions=4,
+        faulty="c",
+        candidates="b",
+    ),
+    "handover": Bounds(opening=FORMED, resigning="a", versions=2),
 }
 """The searches that take a few seconds at most, by name."""
 
@@ -77,6 +85,9 @@ LARGE = {
     "late-parts": replace(SMALL["parts"], late=1, faulty="a"),
     "first-learners": replace(SMALL["promotion"], opening=(), memberships=("abc",)),
     "joint-wipe": replace(SMALL["joint"], wipes=1, faulty="c"),
+    "register-wipe": replace(SMALL["register"], wipes=1),
+    "register-restart": replace(SMALL["register"], restarts=1, versions=3, faulty="ab"),
+    "register-late": replace(SMALL["register"], late=1, versions=3, faulty=""),
 }
 """The searches of `make long`, by name."""
 

@@ -212,3 +212,18 @@ def test_a_large_state_is_sent_in_parts() -> None:
     cluster.perform("a", cluster.raft_of("a").propose(rows, cluster.now))
     cluster.run(120)
     assert cluster.raft_of("b").rows.items() >= rows.items()
+
+
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+@pytest.mark.parametrize("hands_over", [True, False])
+def test_a_named_successor_is_elected_without_an_election_timeout(names, hands_over):
+    cluster = RaftCluster(names, seed=1)
+    for name in names:
+        cluster.start(name)
+    first = cluster.raft_of("a")
+    cluster.perform("a", first.bootstrap({"job": b"job"}, 2 * cluster.now, cluster.now))
+    cluster.gather(names)
+    first.hands_over = hands_over
+    first.is_retiring = lambda node, now: node in "ab"
+    cluster.run(2.5)
+    assert cluster.leader() is (cluster.raft_of("c") if hands_over else None)

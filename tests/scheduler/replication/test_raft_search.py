@@ -17,6 +17,8 @@ SITUATIONS = {
     "promotion": {"learner", "admission"},
     "learner": {"learner"},
     "joint": {"joint"},
+    "register": {"replacement", "starved"},
+    "handover": {"handover"},
 }
 """What each search must reach besides a takeover, so that its bounds do not make it trivial."""
 
@@ -27,6 +29,9 @@ FOUND_BY = {
     "vote_is_not_stored": ("restart",),
     "old_members_are_ignored": ("joint",),
     "first_part_is_enough": ("parts",),
+    "blob_is_not_awaited": ("register",),
+    "uncommitted_register_is_read": ("register",),
+    "replacement_is_not_sent": ("register",),
 }
 """The searches that must find each bug. For the other bugs it is the search `wipe`."""
 
