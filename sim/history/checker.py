@@ -7,6 +7,7 @@ from sim.history.entries import History
 from sim.history.jobs import Waive, check_jobs
 from sim.history.letters import check_letters
 from sim.history.operations import Anomaly, Operations
+from sim.history.services import check_services
 
 
 def check_history(history: History, waive: Waive = lambda name, applies: applies) -> list[Anomaly]:
@@ -21,4 +22,5 @@ def check_history(history: History, waive: Waive = lambda name, applies: applies
     operations = Operations.from_history(history)
     jobs = check_jobs(operations, waive)
     letters = check_letters(operations, waive)
-    return [*jobs, *letters, *check_streams(operations), *check_models(operations)]
+    services = check_services(operations, waive)
+    return [*jobs, *letters, *services, *check_streams(operations), *check_models(operations)]

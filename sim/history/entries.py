@@ -157,6 +157,34 @@ class UseModel(_Value, frozen=True, tag="use-model"):
     content: str = ""
 
 
+class AppendToService(_Value, frozen=True, tag="ask-service"):
+    """A request to a service with guardians whose state lists the ids of all its requests."""
+
+    service: str
+    """A name that no other service of the history has."""
+    id: str
+    turn: int = 0
+    """Answer: the turn that has applied the request."""
+    entries: tuple[str, ...] = ()
+    """Answer: the ids in the state after that turn, oldest first."""
+
+
+class ReadService(_Value, frozen=True, tag="read-service"):
+    """A read of such a service. Make one before a disk is lost, because its guardians change."""
+
+    service: str
+    turn: int = 0
+    entries: tuple[str, ...] = ()
+    guardians: tuple[str, ...] = ()
+    stopped: bool = False
+
+
+class EndService(_Value, frozen=True, tag="stop-service"):
+    """A request to stop such a service."""
+
+    service: str
+
+
 class InjectFault(_Value, frozen=True, tag="fault"):
     """A fault, or its end, at the entry's node. `kind` is the `do` of a scenario's timeline.
 
@@ -183,6 +211,9 @@ Value: TypeAlias = (
     | StartModel
     | EndModel
     | UseModel
+    | AppendToService
+    | ReadService
+    | EndService
     | InjectFault
 )
 

@@ -13,7 +13,10 @@ BYTES_ONCE = "stream bytes at most once"
 """The promise that a stream's receiver reads a prefix of what was written."""
 
 STOP_IS_FINAL = "a stop is final"
-"""The promise that a job which has ended, or a model which was stopped, never comes back."""
+"""The promise that an ended job, or a stopped model or service, never comes back."""
 
 ONE_MODEL = "one name means one model"
 """The promise that all nodes agree which model has a name, once partitions have healed."""
+
+ONE_HISTORY = "a service has one history"
+"""The promise that the answers of a service with guardians are linearizable."""
