@@ -456,6 +456,7 @@ class World(Simulator):
         self.recorder.lives.append((self.now, "kill", host.name))
         self.power.on_node_ended(host.node, self.now)
         self.recorder.runs.on_killed(host, self.now)
+        self.recorder.turns.read(name, host.node)
         custody = packets_held_by(host.node)
         for held in host.node.forwarder.view():
             self.recorder.on_custody_changed(name, held, None, self.now)

@@ -75,6 +75,7 @@ from sim.outcomes.job_answers import with_prediction
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
+from sim.outcomes.service_turns import TurnCounter
 from sim.scenario.craft import craft_of
 from sim.scenario.hardware import Computer, computers_of
 from sim.scenario.schema import Scenario
@@ -121,6 +122,7 @@ class LocalDaemonGroup:
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
         self._power = PowerLog()
+        self._turns = TurnCounter()
         self._posted: dict[int, _PostedRequest] = {}
         self._handled = 0
         """The number of events handled by daemons that have since been killed."""
@@ -233,6 +235,7 @@ class LocalDaemonGroup:
         self._handled += daemon.driver.handled
         custody = _held_by(daemon)
         self._power.on_node_ended(daemon.node, self.now)
+        self._turns.read(command.name, daemon.node)
         self._environment.disconnect(command.name)
         self.fleet.kill(command.name)
         for posted in self._posted.values():
@@ -311,6 +314,7 @@ class LocalDaemonGroup:
         with posted.scope:
             try:
                 context = self._running(request.node).context
+                self._turns.read(request.node, context.node)
                 body = with_prediction(request.body, context, self._setting.sky)
                 facts = context.facts_for(command.cids, 0)
                 reclaim_blobs(context, command.cids)
@@ -354,11 +358,11 @@ class LocalDaemonGroup:
 
     def _counters(self, command: GetCounters) -> dict[str, float]:
         living = sum(daemon.driver.handled for daemon in self.fleet.daemons.values())
-        nodes = (daemon.node for daemon in self.fleet.daemons.values())
+        nodes = ((name, daemon.node) for name, daemon in self.fleet.daemons.items())
         return {
             "events": self._handled + living,
             "connections": self._environment.connections,
-            "service_turns": sum(each.row.turn for node in nodes for each in node.services.view()),
+            "service_turns": self._turns.total(nodes),
         }
 
     def _power_totals(self, command: GetPowerTotals) -> list[PowerTotals]:

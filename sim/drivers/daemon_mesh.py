@@ -204,6 +204,7 @@ class DaemonMesh(ABC):
         packets = packets_so_far(recorder, await self._held())
         counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
         counters = {what: sum(counts[what] for counts in counted) for what in counted[0]}
+        counters["service_turns"] += recorder.turns.total()
         if not self._operator.has_services:
             del counters["service_turns"]
         power = await self._execute_all([(host, GetPowerTotals()) for host in self.groups])

@@ -43,12 +43,16 @@ class ServiceClient:
         world = self._world
         nodes = (world.host(name).id for name in as_names(action.on or ()))
         world.introduce(world.host(action.source), nodes)
+        if node := world.host(action.source).node:
+            world.recorder.turns.read(action.source, node)
         post_requests(world, action)
         self._service_nodes.add(action.source)
 
     def _service_turns(self) -> int:
-        nodes = (self._world.hosts[name].node for name in self._service_nodes)
-        return sum(service.row.turn for node in nodes if node for service in node.services.view())
+        hosts = (self._world.hosts[name] for name in self._service_nodes)
+        return self._world.recorder.turns.total(
+            (host.name, host.node) for host in hosts if host.node
+        )
 
 
 def start_service(

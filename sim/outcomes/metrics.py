@@ -290,7 +290,7 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: ground_bytes(f.outcome) / needed_bytes(f.outcome),
     ),
     "service_turns": (
-        "turns completed by the services of `serve` actions, at nodes that are running",
+        "turns completed by the services of `serve` actions",
         lambda f: f.outcome.counters.get("service_turns", nan),
     ),
     "energy_wh": (

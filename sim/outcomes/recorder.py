@@ -46,6 +46,7 @@ from sim.outcomes.outcome import (
     PacketOutcome,
     ShardOutcome,
 )
+from sim.outcomes.service_turns import TurnCounter
 from sim.outcomes.shard_runs import ShardRunLog
 
 STEPS_MAX = 100_000
@@ -96,6 +97,7 @@ class OutcomeRecorder:
         self.lives: list[tuple[Instant, str, str]] = []
         """The log of crashes and restarts, as (time, "kill" or "restart", node name)."""
         self.runs = ShardRunLog()
+        self.turns = TurnCounter()
         self.notes: Counter[str] = Counter()
         self.swallowed: set[PacketId] = set()
         """Packets that a black-hole node accepted and dropped."""
@@ -138,13 +140,7 @@ class OutcomeRecorder:
             case PayloadLost(packet=packet, code=code):
                 self._lost(packet, code, now)
             case Note(code=code, fields=fields):
-                self.notes[code] += 1
-                if code == BAD_FUNCTION:
-                    self.failures = self.failures or (str(fields["message"]),)
-                if code == "standing-result":
-                    self._result_arrived(fields, now)
-                if code == "packet-dropped":
-                    self._lost(PacketId(str(fields["packet"])), str(fields["code"]), now)
+                self._on_note(code, fields, now)
             case ReportJob():
                 self.record_report(self.log_of(effect.job, now), effect, now)
             case LetterKept(letter=letter):
@@ -155,6 +151,17 @@ class OutcomeRecorder:
                 # A delivered letter stays so, even if a restored sender lets its copy expire.
                 self.set_letter_state(self.letters[letter], code)
                 self.letters[letter].settled_at = now
+
+    def _on_note(self, code: str, fields: Mapping[str, str | float], now: Instant) -> None:
+        self.notes[code] += 1
+        if code == BAD_FUNCTION:
+            self.failures = self.failures or (str(fields["message"]),)
+        if code == "standing-result":
+            self._result_arrived(fields, now)
+        if code == "service-committed":
+            self.turns.record(fields["group"], int(fields["turn"]))
+        if code == "packet-dropped":
+            self._lost(PacketId(str(fields["packet"])), str(fields["code"]), now)
 
     @property
     def ends_wait(self) -> bool:
