@@ -93,8 +93,27 @@ def exposures_for(
 
 def with_rules(rules: Iterable[Exposure], added: Iterable[Exposure]) -> list[Exposure]:
     """Return an allowlist with more rules, each of which replaces those for the same target."""
-    given = {str(each): each for each in added}
-    return [*(each for each in rules if str(each) not in given), *given.values()]
+    given = {_target(each): each for each in added}
+    return [*(each for each in rules if _target(each) not in given), *given.values()]
+
+
+def _target(rule: Exposure) -> str:
+    return str(replace(rule, host=_undotted(rule.host)))
+
+
+def as_exposed(rules: Iterable[Exposure], host: str) -> str:
+    """Return a host as a rule spells it, with or without a final dot, or else unchanged.
+
+    Only the rule's spelling may be resolved, since a search domain can lead the other elsewhere.
+    """
+    name = _undotted(host.lower())
+    return next((rule.host for rule in rules if _undotted(rule.host) == name), host)
+
+
+def _undotted(host: str) -> str:
+    """Return a name without its final dot, unless that would make it `PUBLIC` or an address."""
+    name = host.removesuffix(".")
+    return host if name == PUBLIC or _is_network(name) else name
 
 
 def without_rules(rules: list[Exposure], removed: list[Exposure]) -> list[Exposure]:
@@ -137,6 +156,7 @@ def _is_affected(rule: Exposure, removal: Exposure) -> bool:
 
 def _spellings(host: str) -> set[str]:
     """Return the canonical forms of a host: its networks if they are known, or else its name."""
+    host = _undotted(host)
     if host == LOCALHOST:
         return {"127.0.0.1/32", "::1/128"}
     return {str(ipaddress.ip_network(host, strict=False)) if _is_network(host) else host}

@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from meshd.apps.tunnels.exposure import LOCALHOST, Exposure, exposures_for
+from meshd.apps.tunnels.exposure import LOCALHOST, Exposure, as_exposed, exposures_for
 from meshd.apps.tunnels.splice import CONNECTED, splice
 from meshd.core import Note
 from meshd.daemon.applications.streams import MeshStream
@@ -85,14 +85,15 @@ class TunnelExit:
         lookup could return a different address (DNS rebinding).
         """
         rules = exposures_for(self.exposures, stream.node, target.service, target.port)
+        host = as_exposed(rules, target.host)
         kind = socket.SOCK_STREAM if target.service == "tcp" else socket.SOCK_DGRAM
         found: list[Any] = []
-        if any(rule.may_admit(target.host) for rule in rules):
-            found = await trio.socket.getaddrinfo(target.host, target.port, type=kind)
+        if any(rule.may_admit(host) for rule in rules):
+            found = await trio.socket.getaddrinfo(host, target.port, type=kind)
         allowed = [
             (family, address)
             for family, _, _, _, address in sorted(found, key=lambda each: each[0])  # IPv4 first
-            if any(rule.admits(target.host, address[0]) for rule in rules)
+            if any(rule.admits(host, address[0]) for rule in rules)
         ]
         if not allowed:
             raise self._refusal(stream, target)

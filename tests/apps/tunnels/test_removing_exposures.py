@@ -8,10 +8,12 @@ import pytest
 
 from meshd.apps.tunnels.exposure import (
     Exposure,
+    as_exposed,
     exposures_for,
     parse_exposure,
     parse_forward,
     wider_rule,
+    with_rules,
     without_rules,
 )
 from protocols.errors import MeshError
@@ -76,3 +78,13 @@ def test_a_network_that_still_allows_a_target_is_found(
 @pytest.mark.parametrize("text", ["80:a:81", "[::1]:80:New York:[fd00::1]:53/udp", "0:[a:b]:db:1"])
 def test_a_forward_is_written_as_it_is_read(text: str) -> None:
     assert parse_forward(str(parse_forward(text))) == parse_forward(text)
+
+
+def test_a_final_dot_names_the_same_host_but_never_widens_a_rule() -> None:
+    plain, dotted = map(parse_exposure, ("db.test:80", "db.test.:80"))
+    for rule, other in ((plain, dotted), (dotted, plain)):
+        assert as_exposed([rule], other.host.upper()) == rule.host
+        assert with_rules([rule], [other]) == [other]
+        assert without_rules([rule], [other]) == []
+    assert as_exposed([plain], "db.test..") == "db.test.."
+    assert len(with_rules([parse_exposure("public:80")], [parse_exposure("public.:80")])) == 2
