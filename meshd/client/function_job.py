@@ -16,6 +16,8 @@ import zipfile
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from hashlib import sha256
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -41,6 +43,15 @@ from protocols.errors import InputError
 
 SHARDS = 32
 """Default number of batches into which a job's items are divided."""
+
+HASHED_ITEMS_MAX = 10_000
+"""Maximum number of items for which the boundaries of batches are chosen by content."""
+
+HASHED_BYTES_MAX = 64 << 20
+"""Maximum total size of the items' separate pickles for which boundaries are chosen by content."""
+
+_PICKLING_ERRORS = (pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError)
+"""The exceptions with which a value may refuse to be pickled."""
 
 OUTPUT_MB = 256
 """Default limit on the pickled results of one batch, in mebibytes."""
@@ -96,6 +107,7 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     # The seed is fixed, so that every run of a script submits the same job.
     environment = thread_environment(limits) | interpreter_environment(1) | keys.get("env", {})
     keys |= {"command": ["python", _FUNCTION_FILE], "env": environment}
+    has_shards = "shards" in keys
     if isinstance(count := keys.get("shards", SHARDS), int):
         keys["shards"] = min(count, max(1, len(items)))
     name = str(getattr(job.function, "__name__", "function"))[:128]
@@ -104,9 +116,10 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     pickler = JobPickles()
     pickles = [_pickle(pickler.of_function, job.function, "function")]
     shards = built.spec["shards"]
-    for number, shard in enumerate(shards):
-        begin = len(items) * number // len(shards)
-        end = len(items) * (number + 1) // len(shards)
+    hashes = None if has_shards else _item_hashes(pickler, items)
+    even = [len(items) * number // len(shards) for number in range(len(shards) + 1)]
+    bounds = _bounds_by_content(hashes) if hashes else even
+    for shard, (begin, end) in zip(shards, pairwise(bounds), strict=True):
         pickles.append(_pickle(pickler.of_batch, items[begin:end], "items"))
         shard["input"] = built.blobs.add(Content.of(pickles[-1]))
     for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, _application(pickles))):
@@ -114,6 +127,40 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     if built.blobs.parts:
         built.spec["parts"] = built.blobs.parts
     return built._replace(definitions=pickler.tokens())
+
+
+def _item_hashes(pickler: JobPickles, items: Sequence[object]) -> list[bytes] | None:
+    """Return a hash of each item, or None if that is needless or would cost too much."""
+    if not SHARDS < len(items) <= HASHED_ITEMS_MAX:
+        return None
+    hashes = []
+    size = 0
+    for item in items:
+        try:
+            data, _ = pickler.of_batch([item])
+        except _PICKLING_ERRORS:  # The error is reported for the item's batch.
+            return None
+        size += len(data)
+        if size > HASHED_BYTES_MAX:
+            return None
+        hashes.append(sha256(data).digest())
+    return hashes
+
+
+def _bounds_by_content(hashes: Sequence[bytes]) -> list[int]:
+    """Return the boundaries of `SHARDS` batches, most of which usually survive a new item.
+
+    This is content-defined chunking: the largest batch is split at the least hash in its middle
+    third, until there are enough. Equal items are split in half.
+    """
+    bounds = [0, len(hashes)]
+    while len(bounds) <= SHARDS:
+        begin, end = max(pairwise(bounds), key=lambda pair: pair[1] - pair[0])
+        margin = (end - begin + 2) // 3
+        middle = range(begin + margin, end - margin + 1)
+        *_, cut = min((hashes[index], abs(2 * index - begin - end), index) for index in middle)
+        bounds = sorted([*bounds, cut])
+    return bounds
 
 
 def remember_definitions(id: str, built: BuiltJob) -> None:
@@ -145,7 +192,7 @@ def values_in(outputs: Iterable[bytes], id: str = "") -> list[Any]:
 def _pickle(dump: Callable[[object], Pickled], value: object, key: str) -> bytes:
     try:
         data, needs = dump(value)
-    except (pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError) as error:
+    except _PICKLING_ERRORS as error:
         raise InputError("bad-job-file", f"the job's {key} cannot be pickled: {error}") from error
     if len(needs) > len(stored_values(needs)):
         message = "a job gets a copy of a memmap or shared array, so its writes do not come back"

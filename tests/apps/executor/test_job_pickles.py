@@ -193,3 +193,16 @@ def test_cached_bytecode_changes_no_key_unless_it_is_named(
     assert keys_of(abs, [1], files=[name]) == before
     assert expand_inputs(tmp_path, (name,)) == ("lib/tool.py",)
     assert keys_of(abs, [1], files=[name, "lib/__pycache__"]) != before
+
+
+@pytest.mark.long
+def test_a_new_first_item_leaves_most_batches_of_a_thousand_items_unchanged() -> None:
+    def batches(items, **keys) -> set[str]:
+        built = build_function_job(Job(function=abs, items=items, **keys), Path())
+        return {shard["input"] for shard in built.spec["shards"]}
+
+    before = batches(range(1_000))
+    assert len(before) == 32 and len(before & batches(range(-1, 1_000), reuse="first")) >= 28
+    assert before != batches(range(1_000), shards=32)
+    assert len(batches(range(33))) == 32
+    assert batches([7] * 128) == batches([7] * 4, shards=1)
