@@ -118,7 +118,7 @@ class LogChunk(msgspec.Struct, frozen=True, array_like=True):
 class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-report"):
     """The answer of a child's host to `StartChild` and `PollChild`."""
 
-    optional_items = 3
+    optional_items = 4
 
     child: ChildId
     code: Code
@@ -135,6 +135,8 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     """The receipt of each outcome, if they are wanted. A receipt names the child as its job."""
     taken: Count | None = None
     """The number of leading shards that the host has taken, or None if it has taken all."""
+    log_failures: Annotated[tuple[Count, ...], Meta(max_length=LOG_CHUNKS_MAX)] | None = None
+    """For each chunk of `log`, how many runs of its shard had failed before; None if all are 0."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

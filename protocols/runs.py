@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import Epoch, Job_, Nanoseconds, Node_, ShardIndex
 
 REPORTED_RUNS_MAX = 256
@@ -42,7 +43,7 @@ class ReportedRun(msgspec.Struct, frozen=True, array_like=True):
     """The end of the output that no `LogOutput` has carried, in UTF-8."""
 
 
-class RunsReport(msgspec.Struct, frozen=True, array_like=True, tag="runs"):
+class RunsReport(LastFieldOptional, frozen=True, tag="runs"):
     """The reply to `AskRuns`, whose fields it repeats."""
 
     job: Job_
@@ -54,6 +55,8 @@ class RunsReport(msgspec.Struct, frozen=True, array_like=True, tag="runs"):
     """Whether runs or tails were left out for lack of room."""
     others: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] = ()
     """The other holders of a child job, if the sender is its host."""
+    outdated: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] | None = None
+    """Those of `others` whose release cannot answer, which a far coordinator cannot know."""
 
     @property
     def question(self) -> AskRuns:

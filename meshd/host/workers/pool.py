@@ -617,11 +617,10 @@ class _Run:
             self.post(ShardLogged(self.shard.run, text))
 
     def _post_ends(self, worker: WorkerProcess) -> None:
-        """Post the ends of the streams of a failed command, or of any stopped program."""
+        """Post the ends of the streams of a program that has failed or was stopped."""
         self.worker = None
-        if self.shard.kind == "command" or self.stopped:
-            for text in self._ends(worker):
-                self._log(text)
+        for text in self._ends(worker):
+            self._log(text)
 
     def _ends(self, worker: WorkerProcess) -> list[str]:
         """Return the ends of the program's stderr and stdout, as far as they are not posted."""

@@ -32,6 +32,9 @@ ASKED_HOLDERS_MAX = 64
 ROUNDS = 3
 """Number of times that a request sends its open questions and waits for the answers."""
 
+_MAYBE_OLD = "check its release with `meshd --version` there, since an earlier one never answers"
+"""The advice for a silent node that is too far away for its abilities to be known."""
+
 _NARROW = "`meshd job logs --shard` asks about one shard"
 """The advice for an answer that has reached a limit."""
 
@@ -130,6 +133,9 @@ class _Inspection:
         return [each for each in questions if not self.are_answered([each])]
 
     def _is_understood(self, wanted: RunsWanted) -> bool:
+        referral = self._answer_to(RunsWanted(wanted.node, replace(wanted.question, holder=None)))
+        if referral and wanted.question.holder in (referral[1].outdated or ()):
+            return False
         return self._context.node.router.directory.supports(_holder(wanted), RUN_QUERIES)
 
     def runs(self) -> tuple[ObservedRun, ...]:
@@ -167,9 +173,9 @@ class _Inspection:
         if not self._is_understood(wanted):
             yield "an earlier release of meshd cannot report on its runs; upgrade it"
         elif not self.are_answered([wanted]):
-            yield _absence(self._context, wanted.node) or "no answer in time; try again"
-            if _holder(wanted) not in self._context.node.router.directory.members:
-                yield "a node of an earlier release never answers"
+            is_known = wanted.node in self._context.node.router.directory.members
+            advice = "try again" if is_known or answer or wanted.question.holder else _MAYBE_OLD
+            yield _absence(self._context, wanted.node) or f"no answer in time; {advice}"
             if answer:
                 yield f"showing the answer of {format_time(self._date(answer[0]))}"
         elif answer and not answer[1].runs and wanted in self._expected:

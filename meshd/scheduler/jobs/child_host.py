@@ -273,8 +273,10 @@ class ChildHost:
         unpassed = (job.row.run_warnings or {}).get(FILES_UNPASSED)
         code = _end_code(child, job) * is_all
         receipts = tuple(_receipt_of(job, each) for each in outcomes if poll.wants_receipts) or None
+        counts = tuple(line.failures for line in job.log.since(poll.log_first)[: len(log)])
+        failures = counts if any(counts) else None
         report = ChildReport(
-            poll.child, code, poll.first, outcomes, log, unpassed, receipts, child.taken
+            poll.child, code, poll.first, outcomes, log, unpassed, receipts, child.taken, failures
         )
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored

@@ -203,3 +203,13 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
     harness.logged.clear()
     await harness.command("true")
     assert harness.logged == []  # the previous run's stderr is not repeated
+
+
+@pytest.mark.long
+async def test_a_module_that_fails_or_times_out_logs_its_own_stdout(harness: WorkerHarness) -> None:
+    for code, end in (("wasm-failed", "unreachable"), ("wall-limit", "(loop $on (br $on))")):
+        module = program(f"(call $copy (i32.const 0) (i32.const 1)) {end}")
+        finished = await run(harness, module, code.encode(), wall_ns=SECOND)
+        assert finished.code == code
+        assert harness.log_of(finished.run) == f"[the end of its standard output]\n{code}\n"
+    assert harness.log_of((await run(harness, b"no module")).run) == ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import protocols
-from meshd.core import JobCancelled, RunsWanted, ShardLogged
+from meshd.core import JobCancelled, RunsWanted, ShardFinished, ShardLogged
 from meshd.core.job_requests import RunsInspection
 from meshd.core.requests import RequestCaller
 from meshd.node.requests import job_runs
@@ -13,6 +13,7 @@ from meshd.scheduler.jobs import run_queries
 from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.holder import stopped_runs
 from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.abilities import Ability
 from protocols.features import NODE_FEATURES, V7
 from protocols.job import LogOutput
 from protocols.jobspec import JobSpec, Limits, ShardSpec
@@ -178,3 +179,48 @@ def test_the_host_of_a_child_job_relays_even_after_the_job_has_ended(monkeypatch
     assert [(each.row, each.node) for each in inspect(world, job, at=home).runs] == begun
     (only,) = inspect(world, job, begun[-1][0], home).runs
     assert (only.row, only.node, only.run.state) == (*begun[-1], "stopped")
+
+
+def split(monkeypatch):
+    """Return a world, a split job, the nodes (home first), and a child's holder and shard."""
+    monkeypatch.setattr(splitter, "CHILD_SHARDS_MAX", 4)
+    world, (home, *names) = mesh(ONE_RING)
+    job = submit_job(world, Submit(source=home, sink=home, shards=8, estimate_s=25.0))
+    world.run_for(8 * SECOND)
+    name, held = next(
+        (name, held)
+        for name in names
+        for held in world.node(name).scheduler.runner.held.values()
+        if held.state.value == "running"
+        if held.scheduler != world.host(name).id
+    )
+    return world, job, (home, *names), name, held
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_host_names_a_far_holder_of_the_previous_release(monkeypatch) -> None:
+    world, job, (home, *_), _, _ = split(monkeypatch)
+    # Only the host's side sees that the holders lack the ability, as if they were far from home.
+    monkeypatch.setattr(run_queries, "RUN_QUERIES", Ability("lacking"))
+    (warning,) = inspect(world, job, at=home).warnings
+    assert warning.endswith("cannot report on its runs; upgrade it")
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_the_log_of_a_split_job_tells_a_retry_from_the_first_run(monkeypatch) -> None:
+    world, job, (home, *names), name, held = split(monkeypatch)
+    world.deliver(world.host(name), ShardLogged(held.run, "first"))
+    world.run_for(SECOND)
+    world.deliver(world.host(name), ShardFinished(held.run, "command-failed", "exit code 1"))
+    log = world.node(home).scheduler.coordinator.log(job)
+    for _ in range(40):
+        world.run_for(SECOND)
+        for each in (home, *names):
+            for retry in list(world.node(each).scheduler.runner.held.values()):
+                if retry.lease[:2] == held.lease[:2] and retry.lease != held.lease:
+                    world.deliver(world.host(each), ShardLogged(retry.run, "second"))
+        if len(log.lines) > 1:
+            break
+    assert {(line.text, line.failures) for line in log.lines} == {("first", 0), ("second", 1)}

@@ -28,6 +28,8 @@ def run_staged(
     except OSError as error:
         message = f"a worker cannot read or write: {error}"
         finished = ShardFinished(finished.run, "store-failed", message, wall_ns=finished.wall_ns)
-    if finished.data is None and not assignment.shard.options.live_output:  # the pool reads that
+    shard = assignment.shard
+    is_read_by_pool = shard.options.live_output or (shard.kind == "wasm" and finished.code != "ok")
+    if finished.data is None and not is_read_by_pool:
         staged.unlink(missing_ok=True)
     return finished

@@ -551,9 +551,11 @@ def _fits(job: ActiveJob, shards: Iterable[int], spec: bytes) -> bool:
 def _keep_log(job: ActiveJob, child: ChildJob, report: ChildReport, now: Instant) -> list[Effect]:
     """Add the new log output in a child's report to its parent's log."""
     effects: list[Effect] = []
-    for chunk in report.log:
+    counts = dict(enumerate(report.log_failures or ()))
+    for index, chunk in enumerate(report.log):
         if chunk.number >= child.log_first and chunk.shard < len(child.shards):
             child.log_first = chunk.number + 1
-            job.log.add(now, child.shards[chunk.shard], chunk.node, chunk.text)
+            failures = counts.get(index, 0)
+            job.log.add(now, child.shards[chunk.shard], chunk.node, chunk.text, failures=failures)
             effects = [ReportJob(job.name, "said", child.shards[chunk.shard], chunk.node)]
     return effects
