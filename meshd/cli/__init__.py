@@ -22,8 +22,9 @@ from typer._completion_classes import completion_init
 from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.models import TyperPath
 
-from meshd.cli.old_spellings import respell_command, respell_options
+from meshd.cli.old_spellings import other_spellings, respell_command, respell_options
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
+from meshd.cli.stray_options import check_stray_options
 from meshd.host.adapters.terminal import print_line, print_status
 from protocols.errors import InputError, MeshError
 
@@ -189,7 +190,11 @@ class MeshCommand(TyperCommand):
             if isinstance(each, TyperOption)
             for name in each.opts + each.secondary_opts
         }
-        args = respell_options(_full_name(ctx), args, list(filter(takes_value.get, takes_value)))
+        command = _full_name(ctx)
+        with_value = list(filter(takes_value.get, takes_value))
+        if not ctx.resilient_parsing:
+            check_stray_options(command, args, [*with_value, *other_spellings(command)])
+        args = respell_options(command, args, with_value)
         before_end = args[: args.index("--")] if "--" in args else args
         dashed = [word for word in before_end if word.startswith("-")]
         unknown = [word for word in dashed if word.split("=")[0] not in takes_value]

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from functools import cache
+from pathlib import Path
 
-from meshd.base.names import did_you_mean, nearest
+import meshd
+import protocols
+from meshd.base.names import did_you_mean
 from meshd.host.adapters.terminal import print_warning
 from protocols.errors import InputError
 
@@ -33,9 +37,6 @@ EVENT_KINDS = frozenset(_NAMES.split())
 LISTED_PREFIXES = ("job-", "link-", "node-")
 """Prefixes for which `EVENT_KINDS` is complete, so that a guess such as "node-down" is refused."""
 
-TYPO_LIKENESS = 0.88
-"""Similarity to a known kind, from 0 to 1, from which a name counts as a misspelling of it."""
-
 
 def check_event_kind(kind: str, recent: Collection[str]) -> None:
     """Refuse an unknown kind of event, or warn of it if it may be an error code.
@@ -45,16 +46,25 @@ def check_event_kind(kind: str, recent: Collection[str]) -> None:
         recent: The kinds of the daemon's recent events, which may come from another release.
 
     Raises:
-        InputError: "usage" if the kind is misspelt, or does not have the form of an error code.
+        InputError: "usage" if the kind is neither an event nor a possible error code.
     """
     known = sorted({*EVENT_KINDS, *recent})
     if kind in known:
         return
     message = f"--only: {kind!r} is not a known kind of event"
     hint = did_you_mean(kind, known, 3) or "; run meshd events to see the recent kinds"
-    is_typo = kind.startswith(LISTED_PREFIXES) or nearest(
-        kind, sorted(EVENT_KINDS), 1, TYPO_LIKENESS
-    )
-    if is_typo or not re.fullmatch(r"[a-z]+(-[a-z0-9]+)+", kind):
+    if kind.startswith(LISTED_PREFIXES) or kind not in _possible_codes():
         raise InputError("usage", message + hint)
     print_warning(f"{message}, so it can only match an error with that code{hint}")
+
+
+@cache
+def _possible_codes() -> frozenset[str]:
+    """Return the string literals in the daemon's source that have the form of an error code.
+
+    Codes are written where they are raised, and have no registry that could be consulted instead.
+    """
+    folders = map(Path, (*meshd.__path__, *protocols.__path__))
+    sources = (path.read_bytes() for folder in folders for path in folder.rglob("*.py"))
+    literal = re.compile(rb'"([a-z]+(?:-[a-z0-9]+)+)"')
+    return frozenset(code.decode() for source in sources for code in literal.findall(source))

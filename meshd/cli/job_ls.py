@@ -6,10 +6,12 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.base.names import some_names
 from meshd.cli.job_words import awaited_by
 from meshd.cli.output import Columns, Home, Json, print_records, user_column
 from meshd.client.connection import Client
 from meshd.client.job_listing import list_jobs
+from meshd.host.adapters.terminal import print_warning
 
 Statuses = Annotated[
     list[str] | None,
@@ -62,7 +64,10 @@ def ls(
 
     Example: meshd job ls --status failed --since 2h
     """
-    rows = list_jobs(Client(home), status or (), name=name, user=user, since=since, limit=limit)
+    client = Client(home)
+    rows = list_jobs(client, status or (), name=name, user=user, since=since, limit=limit)
+    if user is not None and not rows and not list_jobs(client, (), user=user, limit=1):
+        _warn_of_unknown_user(client, user)
     columns: Columns = {
         "JOB": "job",
         "NAME": "name",
@@ -77,6 +82,15 @@ def ls(
     is_filtered = status or any(each is not None for each in (name, user, since))
     empty = "no job matches" if is_filtered else "no jobs; submit one with: meshd job submit FILE"
     print_records(rows, columns, empty, json=json)
+
+
+def _warn_of_unknown_user(client: Client, user: str) -> None:
+    """Name the users that have jobs. This is no error, since a real user may have none yet."""
+    users = {row.get("user_name") or row["user"] for row in list_jobs(client, ()) if row["user"]}
+    hint = "the jobs of the daemon's owner have no user, so omit --user for those"
+    if users:
+        hint = f"users with recent jobs: {some_names(sorted(users))}"
+    print_warning(f"--user: no job that you can see here belongs to {user!r}; {hint}")
 
 
 def describe_status(job: dict[str, Any]) -> str:

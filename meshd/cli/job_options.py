@@ -401,21 +401,23 @@ def _checked(**keys: Any) -> dict[str, Any]:
     faults = (*setting_faults(job), *work_faults(job, "none"))
     # An invalid prefix is no conflict. Like any invalid value, it gets "bad-job-file" later.
     if message := "; ".join(text for key, text in faults if key != "publish"):
-        raise InputError("usage", _with_option_names(message))
+        raise InputError("usage", _with_option_names(message, OPTION_OF_KEY))
     return keys
 
 
 @contextmanager
-def naming_options(keys: dict[str, Any]) -> Iterator[None]:
-    """Reword an error about a job with these keys, so that it names the options that set them."""
+def naming_options(keys: dict[str, Any], options: dict[str, str] = OPTION_OF_KEY) -> Iterator[None]:
+    """Reword an error about a job with these keys, so that it names the `options` that set them."""
     try:
         yield
     except MeshError as error:
-        error.message = _with_option_names(error.message, frozenset(_texts_in(keys)))
+        error.message = _with_option_names(error.message, options, frozenset(_texts_in(keys)))
         raise
 
 
-def _with_option_names(message: str, typed: frozenset[str] = frozenset()) -> str:
+def _with_option_names(
+    message: str, options: dict[str, str], typed: frozenset[str] = frozenset()
+) -> str:
     """Replace the keys of a job file in a message, except those that the user `typed` as values.
 
     A key is recognised in quotes, as the subject of a fault, or by the name of its table.
@@ -423,7 +425,7 @@ def _with_option_names(message: str, typed: frozenset[str] = frozenset()) -> str
 
     def option(found: re.Match[str]) -> str:
         key = found[0].strip("'")
-        return found[0] if key in typed else OPTION_OF_KEY.get(key, found[0])
+        return found[0] if key in typed else options.get(key, found[0])
 
     key = r"'\w+'|(?<=^the job: )\w+(?=[:\[])|(?<=[ (])(limits|placement)(\.\w+)+"
     lines = (re.sub(key, option, line) for line in message.split("\n"))

@@ -18,6 +18,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.job import JobName
+from meshd.cli.job_reuse import describe_reuse
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
@@ -96,9 +97,7 @@ def result(
     missing = [row["shard"] for row in answer if not row["cid"]]
     if missing:
         print_warning(f"{len(missing)} of {len(answer)} shards are missing: {_ranges(missing)}")
-    with suppress(MeshError):  # A sink need not have the job's record.
-        for warning in client.get(job_path(job)).get("run_warnings", ()):
-            print_warning(warning)
+    _report_warnings_and_reuse(client, job)
     if outputs is not None and rows:
         _write_out_files(client, answer, outputs.expanduser())
     elif not json:
@@ -120,6 +119,15 @@ def result(
             )
         else:
             print_status(f"{format_count(len(rows), 'shard')} in {output}")
+
+
+def _report_warnings_and_reuse(client: Client, job: str) -> None:
+    with suppress(MeshError):  # A sink need not have the job's record.
+        state = client.get(job_path(job))
+        for warning in state.get("run_warnings", ()):
+            print_warning(warning)
+        for line in describe_reuse(state):
+            print_status(line)
 
 
 def mention_out_files(job: str, rows: list[dict[str, Any]]) -> None:

@@ -6,7 +6,6 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -122,7 +121,6 @@ def run(
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
-    _check_stray_options(command or [])
     keys = shard.to_keys(job.deadline) | job.to_keys()
     keys |= program_keys(command, container.image, shard.file) | container.to_keys()
     keys = _with_published(keys, published, published_on, job.stdin)
@@ -194,27 +192,6 @@ def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, 
     if seconds > WORK_S_MAX:
         print_warning(f"a shard may run for only {WORK_S_MAX // 86_400} days")
     return keys
-
-
-def _check_stray_options(command: list[str]) -> None:
-    """Keep `meshd job run grep -i word` from running `grep word` in silence.
-
-    Without "--", options after the program's name are taken as meshd's. Scripts may rely on that
-    for -e and -f, so those only get a warning.
-
-    Raises:
-        InputError: "usage" if -i, -d or --timeout follows the program's name.
-    """
-    words = list(takewhile("--".__ne__, sys.argv))
-    words = words[words.index("run") + 1 :] if "run" in words else []
-    if not command or command[0] not in words or sys.argv[len(sys.argv) - len(command) - 1] == "--":
-        return
-    for word in words[words.index(command[0]) :]:
-        advice = f"to pass it to {command[0]}, write: meshd job run -- {command[0]} ..."
-        if word.startswith(("-i", "-d", "--detach", "--timeout")):
-            raise InputError("usage", f"{word} after the program's name is ambiguous; {advice}")
-        if word.startswith(("-e", "-f", "--user", "--network")):
-            print_warning(f"{word} is taken as an option of meshd; {advice}")
 
 
 def _submit_stdin(

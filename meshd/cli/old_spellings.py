@@ -79,6 +79,11 @@ def respell_command(program: str, words: Sequence[str]) -> list[str]:
     return list(words)
 
 
+def other_spellings(command: str) -> dict[str, str]:
+    """Return today's name for each old name and each synonym of a command's options."""
+    return OLD_OPTIONS.get(command, {}) | SYNONYMS.get(command, {})
+
+
 def respell_options(command: str, words: Sequence[str], with_value: Collection[str]) -> list[str]:
     """Return the words that follow `command` on a command line, with today's option names.
 
@@ -86,12 +91,17 @@ def respell_options(command: str, words: Sequence[str], with_value: Collection[s
 
     Args:
         with_value: The command's options that take a value.
+
+    Raises:
+        typer.BadParameter: An option is given together with its synonym.
     """
-    renamed = OLD_OPTIONS.get(command, {}) | SYNONYMS.get(command, {})
+    renamed = other_spellings(command)
+    given = set()
     respelled: list[str] = []
     rest = iter(words)
     for word in rest:
         name, attached = _split_option(word)
+        given.add(name)
         if word == "--":
             respelled += [word, *rest]
         elif name in renamed:
@@ -101,6 +111,9 @@ def respell_options(command: str, words: Sequence[str], with_value: Collection[s
             respelled += [word, *islice(rest, 1)]
         else:
             respelled.append(word)
+    for synonym, option in SYNONYMS.get(command, {}).items():
+        if {synonym, option} <= given:
+            raise typer.BadParameter(f"it means {option}, so give only one", param_hint=synonym)
     return respelled
 
 

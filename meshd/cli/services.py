@@ -17,6 +17,7 @@ from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_service
 from meshd.cli.job_options import (
     ContainerOptions,
+    naming_options,
     with_option_groups,
 )
 from meshd.cli.output import (
@@ -35,6 +36,23 @@ from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
 from meshd.host.jobfiles.build import BuiltJob
 from protocols.errors import InputError
+
+SERVICE_OPTION_OF_KEY = {
+    "placement.region": "--region",
+    "placement.region.place": "--region",
+    "placement.region.radius_km": "--radius-km",
+    "placement.region.speed_km_h": "--speed-km-h",
+    "placement.region.heading_deg": "--heading-deg",
+    "entrypoint": "--entrypoint",
+    "estimate_s": "--estimate-s",
+    "image": "--image",
+    "kind": "--kind",
+    "model": "--model",
+    "network": "--network",
+    "shm_mb": "--shm-size",
+    "user": "--user",
+}
+"""The option of `meshd service run` that sets each key of a job file."""
 
 Name = Annotated[
     str,
@@ -105,8 +123,9 @@ def run(
     client = Client(home)
     every_s = parse_seconds(every)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    spec = _turn(name, work, place, motion, client)
-    answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
+    with naming_options(work | {"name": name, "place": place}, SERVICE_OPTION_OF_KEY):
+        spec = _turn(name, work, place, motion, client)
+        answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
     for warning in answer.get("warnings", ()):
         print_warning(warning)
     print_outcome(answer, f"{name} runs over {place}; its state: meshd service show {name}", json)
@@ -126,7 +145,7 @@ def _turn(
     label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
     region = find_region(label, motion["radius_km"], outline)
     document = ParsedDocument({**work, "placement": {"region": {"place": place, **motion}}})
-    job = build.build(read.check_job(document, Path(), name, name))
+    job = build.build(read.check_job(document, Path(), "the job", name))
     if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
     if "image" in job.spec and not work["command"] and work["entrypoint"] is None:

@@ -11,9 +11,11 @@ import typer
 
 from meshd.cli.completion import complete_node
 from meshd.cli.job_options import (
+    OPTION_OF_KEY,
     Command,
     ContainerOptions,
     ShardOptions,
+    naming_options,
     program_keys,
     with_option_groups,
 )
@@ -39,6 +41,13 @@ from protocols.errors import InputError
 
 LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
+
+STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
+    "deadline_s": "--time-limit",
+    "limits.wall_s": "--time-limit",
+    "model": "--model",
+}
+"""The option of `meshd standing run` that sets each key of a job file."""
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
 Pattern = Annotated[
@@ -131,9 +140,11 @@ def run(
         keys |= program_keys(command, container.image, shard.file)
     client = Client(home)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
     options = {"remove_files": remove_files, "replace": replace}
-    _print_start(start_standing(client, name, job, pattern, nodes, existing, **options), json)
+    with naming_options(keys, STANDING_OPTION_OF_KEY):
+        job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
+        answer = start_standing(client, name, job, pattern, nodes, existing, **options)
+    _print_start(answer, json)
 
 
 def _print_start(answer: dict[str, Any], json: bool) -> None:

@@ -215,8 +215,7 @@ class Mesh(LinkCalls):
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         if ended and "outputs" in ended[0]:
-            for warning in ended[0].get("run_warnings", ()):
-                _log.warning(warning)
+            _log_end(ended[0])
             return [self._client.output(row) for row in ended[0]["outputs"]]
         remember_files(accepted, built.blobs)
         self.wait(accepted["job"])
@@ -283,8 +282,7 @@ class Mesh(LinkCalls):
         last: dict[str, Any] = changes[0] if changes else {}
         if last.get("event") != "ended":
             raise MeshError("daemon-gone", "the daemon stopped before the job ended")
-        for warning in last.get("run_warnings", ()):
-            _log.warning(warning)
+        _log_end(last)
         return last
 
     def result(self, id: str) -> list[bytes]:
@@ -774,3 +772,11 @@ def _letter(row: dict[str, Any]) -> Letter:
     body = b64decode(row["body"])
     fields = {name: row[name] for name in Letter.__slots__ if name != "body"}
     return Letter(**fields, body=body)
+
+
+def _log_end(job: dict[str, Any]) -> None:
+    """Log the warnings of a job that has ended and, at level INFO, how many shards it reused."""
+    for warning in job.get("run_warnings", ()):
+        _log.warning(warning)
+    if job.get("reuse"):
+        _log.info("%s reused %d of its %d shards", job["job"], job["reused"], job["shards"])

@@ -108,3 +108,13 @@ def test_the_advice_after_a_limit_finishes_the_job(mesh, tmp_path):
     assert "1 of 2 shards were done" in error and "job retry" not in error
     assert "limits.output_mb" in error and "--reuse large-1" in error
     assert "1 reused" in submit(2, "--reuse", "large-1").out
+
+
+def test_job_result_and_python_say_how_many_shards_were_reused(mesh, caplog):
+    carol = Mesh(mesh["carol"])
+    caplog.set_level("INFO", "meshd")
+    carol.run(Job(command=["echo"], shards=2), "count-1")
+    carol.run(Job(command=["echo"], shards=2, reuse="count-1"), "count-2")
+    assert caplog.messages == ["count-2 reused 2 of its 2 shards"]
+    result = meshd("job", "result", "count-2", home=mesh["carol"])
+    assert result.out == "\n\n" and "reused 2 of 2 shards" in result.err

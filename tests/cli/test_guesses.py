@@ -13,13 +13,14 @@ import sim.cli
 from meshd.cli import GUESSED_COMMANDS, OUTPUT_OPTIONS, build_app
 from meshd.cli.event_kinds import EVENT_KINDS, LISTED_PREFIXES, check_event_kind
 from meshd.cli.job_options import OPTION_OF_KEY
+from meshd.cli.services import SERVICE_OPTION_OF_KEY
 from meshd.examples import DIGITS
 from meshd.orbits.contacts.plan_file import NAME
 from protocols.errors import InputError
 from tests.cli.conftest import Homes, meshd
 from tests.docs.blocks import BLOCKS, ROOT
 from tests.docs.reference_cli import visible_commands
-from tests.docs.reference_errors import CODES
+from tests.docs.reference_errors import MESH_CODES, WORK_CODES
 
 PROGRAM = typer.main.get_command(build_app())
 COMMANDS = visible_commands()
@@ -143,7 +144,9 @@ def test_no_event_of_a_daemon_is_taken_for_a_typo() -> None:
     files = [path for name in ("meshd", "protocols") for path in (ROOT / name).rglob("*.py")]
     source = "".join(path.read_text(encoding="utf-8") for path in files)
     assert set(re.findall(r'(?:Note|stamped)\(\s*"([a-z-]+)"', source)) <= EVENT_KINDS
-    codes = {code for section in CODES.values() for code in section if "-" in code}
+    codes = {
+        code for section in (MESH_CODES | WORK_CODES).values() for code in section if "-" in code
+    }
     codes = {code for code in codes if not code.startswith(LISTED_PREFIXES)}  # These are replies.
     for code in sorted(codes.union(re.findall(r'(?:ProtocolError|Problem)\(\s*"(.+?)"', source))):
         check_event_kind(code, ())
@@ -155,3 +158,50 @@ def test_the_manual_finds_its_example_files_without_a_checkout(capfd) -> None:
     for name in re.findall(r"meshd example path ([\w.-]+)", typed):
         run_here("example", "path", name)
     assert str(DIGITS / "digits.job.toml") in capfd.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize("option", ["-d", "-id", "--detach", "--timeout 5", "--timeout=5"])
+def test_an_option_after_a_script_is_not_taken_from_it(option: str) -> None:
+    with pytest.raises(InputError, match=r"write: meshd run \./x\.py -- "):
+        run_here("run", "./x.py", *option.split())
+    for line in (f"--memory-mb 99 {option} x.py", f"x.py -- {option}", f"x.py {option} -- a"):
+        with pytest.raises(InputError) as refusal:
+            run_here("run", *line.split())
+        assert refusal.value.code != "usage"  # The script is missing.
+
+
+@pytest.mark.parametrize("command", ["run", "job run"])
+def test_two_time_limits_are_refused(command: str) -> None:
+    with pytest.raises(typer.BadParameter, match="give only one"):
+        run_here(*command.split(), "--timeout", "5s", "--deadline=9s", "x.py")
+
+
+@pytest.mark.long
+def test_an_invented_kind_of_event_is_refused() -> None:
+    with pytest.raises(InputError, match="not a known kind"):
+        check_event_kind("peer-lost", ())
+
+
+@pytest.mark.long
+def test_a_user_without_jobs_is_explained(mesh: Homes, capfd) -> None:
+    run_here("job", "ls", "--user", "NOBODY", "--json", "--home", str(mesh["bob"]))
+    printed = capfd.readouterr()
+    assert printed.out == "[]\n" and "belongs to 'NOBODY'" in printed.err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "line",
+    [
+        "standing run s --published x --on bob --memory 1",
+        "standing run s --published x --on bob --time-limit 0s",
+        "service run s --region London --estimate-s -1",
+        "service run s --region London --kind odd",
+    ],
+)
+def test_standing_jobs_and_services_name_their_own_options(line: str, mesh: Homes) -> None:
+    with pytest.raises(InputError) as refusal:
+        run_here(*line.split(), "--home", str(mesh["bob"]), "--", "true")
+    assert line.split()[-2] in refusal.value.message
+    options = {each.opts[0] for each in COMMANDS["meshd service run"].params}
+    assert set(SERVICE_OPTION_OF_KEY.values()) <= options
