@@ -93,7 +93,11 @@ def blob_is_not_awaited(original):
 
 
 def uncommitted_register_is_read(original):
-    return lambda self, settled: original(self, self.hard_state.held.version)
+    def write(self, rows, output, now):
+        original(self, rows, output, now)
+        self._note_commit(self.hard_state.held.version)
+
+    return write
 
 
 def replacement_is_not_sent(original):
@@ -120,7 +124,7 @@ BUGS = {
         (HardState, "is_majority", old_members_are_ignored),
         (PartialState, "add", first_part_is_enough),
         (Register, "defer", blob_is_not_awaited),
-        (RaftNode, "_note_commit", uncommitted_register_is_read),
+        (RaftNode, "_write", uncommitted_register_is_read),
         (LeaderState, "on_written", replacement_is_not_sent),
     )
 }

@@ -270,7 +270,7 @@ class Guardian:
             "learner": bool(raft.rows) and self.name not in state.voters,
             "joint": bool(state.before),
             "parts": bool(raft._partial.parts),
-            "replacement": len({*history_in(raft.register.committed)}) > 1,
+            "replacement": len(history_in(raft.register.committed)) > 1,
             "starved": raft.register.is_starved,
             "handover": self.name != "a" and bool(raft.rows) and state.voice is None,
             "end": raft.is_job_ended,

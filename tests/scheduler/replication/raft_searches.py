@@ -67,7 +67,7 @@ SMALL = {
     "register": Bounds(
         opening=(*FORMED, ("a", "propose register")),
         keys=("register",),
-        versions=4,
+        versions=3,
         faulty="c",
         candidates="b",
     ),
@@ -85,9 +85,10 @@ LARGE = {
     "late-parts": replace(SMALL["parts"], late=1, faulty="a"),
     "first-learners": replace(SMALL["promotion"], opening=(), memberships=("abc",)),
     "joint-wipe": replace(SMALL["joint"], wipes=1, faulty="c"),
+    "register-inherited": replace(SMALL["register"], versions=4),
     "register-wipe": replace(SMALL["register"], wipes=1),
-    "register-restart": replace(SMALL["register"], restarts=1, versions=3, faulty="ab"),
-    "register-late": replace(SMALL["register"], late=1, versions=3, faulty=""),
+    "register-restart": replace(SMALL["register"], restarts=1, faulty="ab"),
+    "register-late": replace(SMALL["register"], late=1, faulty=""),
 }
 """The searches of `make long`, by name."""
 
