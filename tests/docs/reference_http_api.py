@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from importlib import import_module
+from pkgutil import iter_modules
 from typing import Any, TypeAlias
 
 from msgspec.inspect import type_info
@@ -14,19 +16,6 @@ from meshd.apps.tunnels import schema as tunnel_schema
 from meshd.daemon.api import schema
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation
-from meshd.daemon.api.schema import (
-    blobs,
-    certificates,
-    disk,
-    faults,
-    health,
-    jobs,
-    outages,
-    passes,
-    standing,
-    usage,
-    zones,
-)
 from meshd.daemon.handlers import regions
 from meshd.daemon.operations import OPERATIONS
 from meshd.network.files import outputs
@@ -36,28 +25,18 @@ from tests.docs.markdown_tables import anchor, code, field_docs, page, table
 
 Json: TypeAlias = dict[str, Any]
 
-RECORDS = (
-    vars(regions)
-    | vars(region_capacity)
-    | vars(executor_schema)
-    | vars(scene_schema)
-    | vars(blobs)
-    | vars(faults)
-    | vars(jobs)
-    | vars(outages)
-    | vars(serving_schema)
-    | vars(tunnel_schema)
-    | vars(file_schema)
-    | vars(outputs)
-    | vars(certificates)
-    | vars(disk)
-    | vars(health)
-    | vars(standing)
-    | vars(passes)
-    | vars(usage)
-    | vars(zones)
-    | vars(schema)
+SCHEMA_MODULES = (
+    regions,
+    region_capacity,
+    executor_schema,
+    scene_schema,
+    serving_schema,
+    tunnel_schema,
+    file_schema,
+    outputs,
+    *(import_module(f"{schema.__name__}.{each.name}") for each in iter_modules(schema.__path__)),
 )
+RECORDS = {name: value for module in SCHEMA_MODULES for name, value in vars(module).items()}
 """The combined namespaces of the schema modules, for looking up a record class by name."""
 
 INTRODUCTION = """\
