@@ -29,6 +29,7 @@ from meshd.orbits.contacts.booking_check import with_bookings
 from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.contacts.starvation import starvation_warnings
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
+from meshd.orbits.sky.presets import stacking_warnings
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from meshd.queries.interchange.imported import joined_spans
@@ -296,10 +297,13 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     loaded, policy = sky_and_policy(scenario, folder)
     sky = loaded.sky
     lattice = LatticeSpec.of(sky, policy)
+    stacked = tuple(stacking_warnings(sky.shells, scenario.start))
     if lattice is not None and is_lazy(scenario, lattice.lattice):
         stations = tuple(station.name for station in sky.stations)
         grounded = tuple(sky.kinds[sky.n_satellites :])
-        return Topology(stations, grounded, None, sky, policy, folder=folder, lattice=lattice)
+        return Topology(
+            stations, grounded, None, sky, policy, folder=folder, warnings=stacked, lattice=lattice
+        )
     kinds = dict(zip(sky.names, sky.kinds, strict=True))
     satellites = tuple(name for name in sky.names if kinds[name] == "satellite")
     if not scenario.catalog or sky.wiring:  # `_sky` applies the subset to other catalogues
@@ -318,7 +322,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
         where = "duration" if error.code == "plan-too-large" else "link"
         raise ScenarioError(error.message, where) from None
     has_files = scenario.catalog or scenario.bookings
-    warnings = tuple(loaded.warnings(scenario.start)) if has_files else ()
+    warnings = tuple(loaded.warnings(scenario.start)) if has_files else stacked
     warnings += tuple(starvation_warnings(plan, policy, 'ground = "fair" in [link]'))
     own = tuple(kinds[name] for name in names)
     return Topology(

@@ -9,9 +9,13 @@ from functools import cache, partial
 
 from meshd.base.names import not_found
 from meshd.orbits.sky.formats.constellation_code import parse_code
-from meshd.orbits.sky.propagate import sun_synchronous_deg
-from meshd.orbits.sky.timescale import gmst
+from meshd.orbits.sky.propagate import j2_rates_rad_s, sun_synchronous_deg
+from meshd.orbits.sky.timescale import DAY, format_time, gmst
 from meshd.orbits.sky.walker import WALKER_EPOCH, Pattern, Shell, closest_approach_km
+from protocols.types import SECOND, Instant
+
+STACKED_SHELLS_MIN = 8
+"""Number of shells with the same planes from which their alignment is worth a warning."""
 
 _ROWS: tuple[tuple[str, int, int, float, float, Pattern, int, float, str], ...] = (
     (
@@ -376,6 +380,37 @@ def shell_warnings(shells: Iterable[Shell]) -> list[str]:
                 )
                 break
     return warnings
+
+
+def stacking_warnings(shells: Iterable[Shell], at: Instant) -> list[str]:
+    """Return a warning if the planes of many shells still lie on top of each other at an instant.
+
+    Shells that differ only in altitude share their planes at `WALKER_EPOCH`, and precess at
+    different rates. They count as stacked while half of them fit in half of a gap between planes.
+    """
+    rates: dict[tuple[float, float, float], list[float]] = {}
+    for shell in shells:
+        if shell.planes > 2:  # Dawn-dusk rings are meant to stay together.
+            planes = shell.arc_deg / shell.planes, shell.inclination_deg, shell.raan_offset_deg
+            rate = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg).node
+            rates.setdefault(planes, []).append(math.degrees(rate) * DAY / SECOND)
+    days = 0
+    for (gap_deg, _, _), stack in rates.items():
+        if len(stack) < STACKED_SHELLS_MIN:
+            continue
+        stack.sort()
+        halves = zip(stack, stack[len(stack) // 2 - 1 :], strict=False)
+        drift_deg_day = min(last - first for first, last in halves)
+        # If a stack lasts for years, as one of polar orbits does, it is the fleet's usual state.
+        if 365 * drift_deg_day > gap_deg / 2:
+            days = max(days, math.ceil(gap_deg / 2 / drift_deg_day))
+    if abs(at - WALKER_EPOCH) >= days * DAY:
+        return []
+    return [
+        f"near {format_time(WALKER_EPOCH)}, the planes of this constellation's shells are stacked, "
+        "so a place has either very few satellites overhead or very many; for a typical fleet, "
+        f"choose a time (a scenario's `epoch`) from {format_time(WALKER_EPOCH + days * DAY)} on"
+    ]
 
 
 def _exchanged(shell: Shell, known: Shell) -> bool:

@@ -69,14 +69,15 @@ class LoadedSky:
     def warnings(self, at: Instant) -> list[str]:
         """Return all warnings about using this constellation at `at`, one line each.
 
-        They cover rejected entries, suspicious input, stale elements, elements from the future, and
-        satellites without a position.
+        They cover rejected entries, suspicious input, stale elements, elements from the future,
+        stacked planes, and satellites without a position.
         """
         elements = self.sky.during(at, at + 1).elements
         lines = [
             *describe_rejections(self.refused),
             *self.cautions,
             *describe_stale_elements(elements, at),
+            *presets.stacking_warnings(self.sky.shells, at),
         ]
         if early := [e for e in elements if e.epoch > at + MINUTE]:
             lines.append(
