@@ -26,7 +26,7 @@ T = TypeVar("T")
 READING_CALLS = frozenset(
     (
         *("packet", "letter", "job", "is_right", "was_damaged", "problems", "usage", "work"),
-        *("satellites_over", "state", "states", "metrics", "table"),
+        *("satellites_over", "state", "states", "shard_runs", "metrics", "table"),
     )
 )
 """The calls that leave a run unchanged. They are not recorded, and work after it has ended."""
@@ -121,6 +121,7 @@ class BlockingMesh:
     claim = _blocking(ExperimentMesh.claim)
     state = _blocking(ExperimentMesh.state)
     states = _blocking(ExperimentMesh.states)
+    shard_runs = _blocking(ExperimentMesh.shard_runs)
     metrics = _blocking(ExperimentMesh.metrics)
     table = _blocking(ExperimentMesh.table)
 

@@ -14,7 +14,9 @@ from sim.engine.identity import node_id
 from sim.lazy_world import LazyWorld
 from sim.outcomes.metrics import RunMetrics, compute_metrics
 from sim.outcomes.node_state import Beliefs, NodeState, ObservedLink, true_state, with_sunlight
+from sim.outcomes.outcome import ShardRun
 from sim.outcomes.run_tables import RUN_TABLES, Frame, frame_of
+from sim.outcomes.shard_runs import RUNS_MAX
 from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import WHOLE_MODES
@@ -54,6 +56,20 @@ class MeshObserver:
         """
         names = self._select(*nodes) if nodes else self._runner.setting.names
         return {each.node: each for each in self._observe(names, seen_by, "states")}
+
+    async def shard_runs(self) -> tuple[ShardRun, ...]:
+        """Return where and when shards have really run so far, in the order of their start.
+
+        Runs that failed or have not ended are included. A run in a child job has the child's id
+        and shard number.
+
+        Raises:
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        runs = tuple(self._modelled("shard_runs").world.recorder.runs)
+        if len(runs) >= RUNS_MAX:
+            self._runner.warn_at_line(f"`shard_runs` has only the first {RUNS_MAX:,} runs")
+        return runs
 
     async def metrics(self) -> dict[str, float]:
         """Return the metrics of the run so far by name, with NaN where nothing was measured.

@@ -60,6 +60,7 @@ SECTIONS = {
             "job_event": "an item of `job.steps`",
             "arrival": "the `Arrival` that `mesh.next_arrival` returns",
             "node_state": "the `NodeState` that `mesh.state` returns",
+            "shard_run": "an item of `mesh.shard_runs()`",
             "node_link": "an `ObservedLink` of a state's `links`",
         },
     ),

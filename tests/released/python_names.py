@@ -50,6 +50,7 @@ HANDED = {
     "job": "sim.outcomes.outcome:JobOutcome",
     "job_shard": "sim.outcomes.outcome:ShardOutcome",
     "job_event": "sim.outcomes.outcome:JobEvent",
+    "shard_run": "sim.outcomes.outcome:ShardRun",
     "arrival": "sim.outcomes.outcome:Arrival",
     "node_state": "sim.outcomes.node_state:NodeState",
     "node_link": "sim.outcomes.node_state:ObservedLink",
