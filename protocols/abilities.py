@@ -161,6 +161,9 @@ KEPT_RUNS = Ability(V7)
 RUN_QUERIES = Ability(V7, is_assumed=True)
 """The node answers `AskRuns`."""
 
+GUARDED_SERVICES = Ability(V7)
+"""The node can be a guardian of a service."""
+
 CHILD_RECEIPTS = Ability(V7)
 """The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
 

@@ -24,7 +24,8 @@ _NAMES = """
     node-suspected not-exposed outputs-removed outputs-superseded outputs-withdrawn packet-arrived
     packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
     request-refused result-unfetched results-evicted results-expired revoked row-set-aside
-    service-answered service-exists service-stopped services-full sky-fetch-failed sky-mismatch
+    service-answered service-committed
+    service-exists service-stopped services-full sky-fetch-failed sky-mismatch
     sky-not-followed sky-rules sky-versions-dropped sky-versions-full standing-ended
     standing-expired standing-full standing-reset standing-result standing-result-lost
     standing-state store-writable unknown-job

@@ -316,6 +316,8 @@ class ServiceWanted:
     """Number of turns to run, or 0 to run until the service is stopped."""
     user: str | UnsetType = field(default=UNSET, kw_only=True)
     """The user whose jobs the turns are, or UNSET for the daemon's owner."""
+    guardians: int | UnsetType = field(default=UNSET, kw_only=True)
+    """Number of nodes that replicate the service, or UNSET if only this one stores it."""
 
 
 @dataclass(frozen=True, slots=True)

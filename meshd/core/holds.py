@@ -23,6 +23,8 @@ class OwnerKind(StrEnum):
     """A user's `meshd blob keep`."""
     SERVICE = "service"
     """The program of a service."""
+    GUARDED_SERVICE = "guarded-service"
+    """The program and the recent states of a service of which this node is a guardian."""
     STANDING_JOB = "standing-job"
     """The program of a standing job on its origin."""
     DUTY = "standing-program"

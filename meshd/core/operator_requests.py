@@ -57,6 +57,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """Whether the node's host serves a model under this name."""
     tolerates_name: bool = False
     """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
+    guardians: int | msgspec.UnsetType = msgspec.UNSET
+    """Number of nodes that replicate the service. With UNSET, 0 or 1, only this one stores it."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

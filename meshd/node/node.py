@@ -83,6 +83,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.predecessors import Predecessors
 from meshd.scheduler.jobs.publications import Publications
@@ -300,6 +301,7 @@ class Node:
         """Create the machines that build on the scheduler."""
         context = self.context
         self.services = Services(me, self.router, self.scheduler, self.trust)
+        self.guarded = GuardedServices(context, self.scheduler, self.trust)
         self.standing = StandingOrigin(context, self.trust, self.config.result_retention)
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs
@@ -373,6 +375,7 @@ class Node:
             self.health,
             self.recovery,
             self.predecessors,
+            self.guarded,
             self.requests,
             *([self.roll_calls] if self.roll_calls else []),
         )
@@ -567,6 +570,8 @@ class Node:
     def _followers_of(self, report: ReportJob) -> int:
         """Return the mask of the machines that need a report on a job."""
         parts = 1 << Part.SERVICES if report.job in self.services.turns else 0
+        if report.job in self.guarded.turns:
+            parts |= 1 << Part.GUARDED_SERVICES
         if self.standing_member.follows(report):
             parts |= 1 << Part.STANDING_MEMBER
         is_waiting = report.job in self.scheduler.coordinator.store.followers

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeAlias
 from meshd.core import Effect, Note, Persist
 from meshd.core.ports import SET_ASIDE_ROW
 from meshd.core.rows import DECLARED, RowKind, prefix_of
+from meshd.scheduler.jobs.guarded.record import stored_faults
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.replication.raft import HEAD_KEY
@@ -38,6 +39,7 @@ class CheckedRows(NamedTuple):
 def check_rows(rows: Rows) -> CheckedRows:
     """Decode every stored row, and separate the usable rows from those to be quarantined."""
     faults = {key: why for key, value in rows if (why := _fault(key, value))} | _record_faults(rows)
+    faults |= stored_faults(rows)
     effects: list[Effect] = []
     for key, value in rows:
         if key in faults:

@@ -109,6 +109,7 @@ from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.echo import PING_PORT
 from meshd.network.letters.outbox import LETTER_PORT
+from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
@@ -159,8 +160,9 @@ class Part(IntEnum):
     HEALTH = 20
     RECOVERY = 21
     PREDECESSORS = 22
-    REQUESTS = 23
-    ROLL_CALLS = 24
+    GUARDED_SERVICES = 23
+    REQUESTS = 24
+    ROLL_CALLS = 25
     """This machine comes last, because only some nodes have it."""
 
 
@@ -188,6 +190,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.LETTERS,
         Part.SCHEDULER,
         Part.SERVICES,
+        Part.GUARDED_SERVICES,
         Part.ROLL_CALLS,
         Part.SKY,
         Part.PUBLICATIONS,
@@ -328,6 +331,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     JOB_PORT: (Part.SCHEDULER,),
     CHILD_PORT: (Part.SCHEDULER,),
     GUARD_PORT: (Part.SCHEDULER, Part.RECOVERY),
+    SERVICE_GUARD_PORT: (Part.GUARDED_SERVICES,),
     RECOVERY_PORT: (Part.RECOVERY, Part.PREDECESSORS),
     ORDER_PORT: (Part.STANDING_MEMBER,),
     OUTCOME_PORT: (Part.STANDING,),
@@ -360,6 +364,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.STANDING,
         Part.STANDING_MEMBER,
         Part.PREDECESSORS,
+        Part.GUARDED_SERVICES,
     ),
     BlobFailed: (
         Part.SCHEDULER,
@@ -368,6 +373,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.STANDING,
         Part.STANDING_MEMBER,
         Part.PREDECESSORS,
+        Part.GUARDED_SERVICES,
     ),
     BlobDamaged: (
         Part.BLOBS,
@@ -376,6 +382,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.FILES,
         Part.STANDING,
         Part.STANDING_MEMBER,
+        Part.GUARDED_SERVICES,
     ),
     # Published files.
     FilePublished: (Part.FILES,),
@@ -393,7 +400,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     JobInspected: (Part.PUBLICATIONS,),
     JobRetried: (Part.SCHEDULER, Part.RECOVERY),
     # Each of these gets only the reports on the jobs that it follows.
-    ReportJob: (Part.SERVICES, Part.STANDING_MEMBER, Part.PREDECESSORS),
+    ReportJob: (Part.SERVICES, Part.GUARDED_SERVICES, Part.STANDING_MEMBER, Part.PREDECESSORS),
     OutputsResolved: (Part.SCHEDULER,),
     JobsWanted: (Part.SCHEDULER,),
     RowsRead: (Part.SCHEDULER,),
@@ -407,7 +414,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     ZonesWanted: (Part.ROLL_CALLS,),
     RollCallModelled: (Part.ROLL_CALLS,),
     # Services and standing jobs.
-    ServiceWanted: (Part.SERVICES,),
+    ServiceWanted: (Part.SERVICES, Part.GUARDED_SERVICES),
     ServiceRequested: (Part.SERVICES,),
     ServiceEnded: (Part.SERVICES,),
     StandingJobWanted: (Part.STANDING,),
@@ -433,6 +440,7 @@ HOLDERS: dict[OwnerKind, int] = {
     OwnerKind.STANDING_RESULT: mask_of(Part.STANDING),
     OwnerKind.OUTPUTS: mask_of(Part.PUBLICATIONS),
     OwnerKind.LISTING: mask_of(Part.PREDECESSORS),
+    OwnerKind.GUARDED_SERVICE: mask_of(Part.GUARDED_SERVICES),
     OwnerKind.SKY: mask_of(Part.SKY),
     OwnerKind.JOB: mask_of(Part.SCHEDULER),
     OwnerKind.CHECKPOINT: mask_of(Part.SCHEDULER),
@@ -443,7 +451,13 @@ HOLDERS: dict[OwnerKind, int] = {
 }
 """The machines that react to the blobs of each kind of owner. Other kinds need no events."""
 
-_USERS_OF_FILES = (Part.FILES, Part.STANDING, Part.STANDING_MEMBER, Part.PUBLICATIONS)
+_USERS_OF_FILES = (
+    Part.FILES,
+    Part.STANDING,
+    Part.STANDING_MEMBER,
+    Part.PUBLICATIONS,
+    Part.GUARDED_SERVICES,
+)
 """The machines that never need to hear of a blob that they do not hold."""
 
 OWNERS_ONLY: dict[Topic, int] = {

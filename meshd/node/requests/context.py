@@ -16,6 +16,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import Membership
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.predecessors import Predecessors
 from meshd.scheduler.jobs.publications import Publications
@@ -64,6 +65,7 @@ class AskedNode(Protocol):
     letters: Letters
     scheduler: Scheduler
     services: Services
+    guarded: GuardedServices
     standing: StandingOrigin
     standing_member: StandingMember
     publications: Publications

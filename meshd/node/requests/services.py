@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import msgspec
 
@@ -18,6 +19,7 @@ from meshd.node.requests.job_admission import (
 )
 from meshd.node.requests.procedure import Procedure
 from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.guarded.record import turn_fault
 from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
@@ -53,8 +55,13 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
     every_ns = round(request.every_s * SECOND)
     user = context.caller.user or msgspec.UNSET
-    yield ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user)
-    warnings += retirement_warnings(context, "the service ends with it", None)
+    wanted = ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user)
+    if request.guardians and request.guardians != 1:
+        wanted = replace(wanted, guardians=request.guardians)
+        context.node.guarded.check_start(wanted, context.clock.now())
+    else:
+        warnings += retirement_warnings(context, "the service ends with it", None)
+    yield wanted
     return RequestResult(warnings=tuple(warnings))
 
 
@@ -136,10 +143,4 @@ def _fault(request: StartService, spec: JobSpec) -> str:
     if not EVERY_MIN_S <= request.every_s <= _CENTURY_S:
         bound = "most 100 years" if request.every_s > _CENTURY_S else f"least {EVERY_MIN_S:g} s"
         return f"the interval between a service's turns must be at {bound}"
-    if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
-        return "a service must be one shard with no input or stages: its input is its state"
-    if spec.reuse:
-        return "a service cannot have 'reuse': every turn has to run"
-    if spec.publish or spec.speculate:
-        return "a service cannot have 'publish' or 'speculate': a turn's output is its state"
-    return ""
+    return turn_fault(spec)

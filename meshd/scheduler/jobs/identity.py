@@ -31,6 +31,9 @@ STEM_KEPT = 16
 _STEM_MAX = 28
 """Maximum length of an identity before its mark, which leaves room for the number of an attempt."""
 
+_GUARDED_RUNS = 10**14
+"""Lowest number of a turn of a service with guardians. An id has room for its 15 digits."""
+
 
 class IdentityIndex:
     """Finds the identities of an id among many names of jobs, without reading the others."""
@@ -105,3 +108,18 @@ def service_of(job: JobId, spec: JobSpec) -> str | None:
     parsed = parse_id(job)
     is_single = spec.guardians == len(spec.shards) == len(spec.placement.nodes) == 1
     return parsed.stem if parsed.kind is IdKind.TURN and spec.name == job and is_single else None
+
+
+def first_guarded_run(group: JobId, term: int, incarnation: int) -> int:
+    """Return the number from which one leader of a service with guardians counts its turns.
+
+    It is a hash, because a leader cannot know which ids its predecessors have used. A node that
+    still holds one of their turns would answer an offer of the same id with that turn's state.
+    """
+    digest = blake2b(f"{group} {term} {incarnation}".encode(), digest_size=8).digest()
+    return _GUARDED_RUNS + int.from_bytes(digest, "big") % (8 * _GUARDED_RUNS)
+
+
+def is_guarded_turn(job: JobId, spec: JobSpec) -> bool:
+    """Return whether a job is a turn of a service with guardians."""
+    return service_of(job, spec) is not None and parse_id(job).run >= _GUARDED_RUNS

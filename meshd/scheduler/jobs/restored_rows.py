@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.scheduler.jobs.attempts import RETRYABLE
 from meshd.scheduler.jobs.coordinator.store import shard_key
+from meshd.scheduler.jobs.guarded.record import row_key, stored_records
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.identity import service_of
+from meshd.scheduler.jobs.identity import is_guarded_turn, service_of
 from meshd.scheduler.jobs.job_ids import is_child, is_task
 from meshd.scheduler.jobs.replicated_rows import job_row_from, shards_of
 from meshd.scheduler.jobs.services import SERVICE_ROW
@@ -73,7 +74,7 @@ def restore_jobs(
     rows: Mapping[str, bytes], now: Instant, me: NodeId
 ) -> tuple[Changes, list[JobId]]:
     """Return the changes to the valid rows of a backup, and the jobs that become "unknown"."""
-    changes = _restore_services(rows, now)
+    changes = _restore_services(rows, now) | _restore_service_groups(rows)
     unfinished: list[JobId] = []
     for name, job in sorted(_stored_jobs(rows).items()):
         if job.led and is_task(name):  # It runs on this node alone, and its origin deduplicates.
@@ -88,7 +89,8 @@ def restore_jobs(
             continue
         is_open = not (has_ended or job.has_final_record)
         service = service_of(name, row.spec)
-        if is_child(name) or (service is not None and SERVICE_ROW.prefix + service in rows):
+        is_turn = service is not None and SERVICE_ROW.prefix + service in rows
+        if is_child(name) or is_turn or is_guarded_turn(name, row.spec):
             results = (
                 f"{RESULT_ROW.prefix}{name}/{shard}" for shard in range(len(row.spec.shards))
             )
@@ -163,4 +165,14 @@ def _restore_services(rows: Mapping[str, bytes], now: Instant) -> Changes:
             row = SERVICE_ROW.decode(value)
             row = replace(row, runs=row.runs + skipped, job=None)
             changes[key] = msgpack.encode(shortened(row))
+    return changes
+
+
+def _restore_service_groups(rows: Mapping[str, bytes]) -> Changes:
+    """Delete the Raft state of each running service with guardians, whose leader restores it."""
+    changes: Changes = {}
+    for group, record in stored_records(rows.items()).items():
+        stored = _StoredJob(head=hard_states.decode(record[HEAD_KEY]), record=record)
+        if not stored.has_final_record:
+            changes |= {row_key(group, key): None for key in record}
     return changes

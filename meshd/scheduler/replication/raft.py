@@ -754,7 +754,7 @@ class RaftNode:
             return
         is_repeat = not request.trial and (term, source) == (state.term, state.voice)
         # A node that got this one's vote, and asks for votes again, has not become the leader.
-        has_leader = source != state.voice and self._hears_leader(now)
+        has_leader = source != state.voice and self.hears_leader(now)
         granted = (term > state.term or is_repeat) and is_current and not has_leader
         if granted and not request.trial:
             self._follow(source, term, now)
@@ -765,7 +765,7 @@ class RaftNode:
             self._leader.followers[source].next_send_at = now  # It has missed our heartbeats.
             self._send_due(output, now)
 
-    def _hears_leader(self, now: Instant) -> bool:
+    def hears_leader(self, now: Instant) -> bool:
         """Return whether the group has a live leader, as far as this node can tell.
 
         A leader considers itself live only while a quorum answers it (compare CheckQuorum).

@@ -30,6 +30,8 @@ class MembershipChange:
 
     wanted: int = 1
     """The target number of voting members, including the leader."""
+    size_min: int = 1
+    """The odd number of members below which the group does not shrink."""
     look_at: Instant = 0
     """Time of the next periodic search for new members."""
     tried: set[NodeId] = field(default_factory=set)
@@ -55,9 +57,9 @@ class MembershipChange:
         if is_due:
             output = self._invite(raft, missing, find, now)
         is_early = len(ready) < missing and not (is_due and (ready or not output.messages))
-        chosen = (
-            () if is_early else best_members(state.members, living, ready, self.wanted, staying)
-        )
+        if is_early:
+            return output
+        chosen = best_members(state.members, living, ready, self.wanted, staying, self.size_min)
         return output.merge(raft.change_members(chosen, now)) if chosen else output
 
     def _invite(self, raft: RaftNode, missing: int, find: FindReplicas, now: Instant) -> RaftOutput:
@@ -71,7 +73,12 @@ class MembershipChange:
 
 
 def best_members(
-    members: Members, living: Members, ready: Members, wanted: int, staying: Members = ()
+    members: Members,
+    living: Members,
+    ready: Members,
+    wanted: int,
+    staying: Members = (),
+    size_min: int = 1,
 ) -> Members:
     """Choose a new membership from the live members, followed by the caught-up learners.
 
@@ -83,15 +90,20 @@ def best_members(
         ready: The learners that have caught up.
         wanted: The maximum number of members.
         staying: Those of `living` that are not about to retire; by default all of them.
+        size_min: The minimum number of members. Retiring members stay if it needs them.
 
     Returns:
         The new members, or an empty tuple if the change would not increase the number of further
             failures that the group tolerates, or if no quorum is left to commit it.
     """
     staying = staying or living
-    chosen = (*staying, *ready)[:wanted]
+    lasting = (*staying, *ready)[:wanted]
+    retiring = (node for node in living if node not in staying)
+    chosen = (*lasting, *retiring)[: max(len(lasting), size_min)]
+    if len(chosen) < size_min:
+        return ()
     chosen = chosen[: len(chosen) - (len(chosen) + 1) % 2]
-    is_better = _failure_margin(chosen, chosen) > _failure_margin(members, staying)
+    is_better = _failure_margin(chosen, lasting) > _failure_margin(members, staying)
     return chosen if is_better and _failure_margin(members, living) >= 0 else ()
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import chain
 
@@ -47,7 +47,7 @@ class JobStore:
         """The jobs of executors' workers that have not ended."""
         self.followers: dict[JobId, ActiveJob] = {}
         """The jobs that have not ended, and wait for the outputs of another job."""
-        self.service_turns: Container[JobId] = ()
+        self.service_turns: set[JobId] = set()
         """The jobs that are turns of services. A turn that leaves its node has failed."""
         self._begun: dict[JobId, ActiveJob] = {}
         self._ended: tuple[dict[JobId, int], dict[JobId, int]] = ({}, {})

@@ -161,7 +161,7 @@ class JobReplicator:
         self._coordinated = coordinated
         me = self._me = context.me
         router = self._router = context.router
-        self._routes = routes = GuardianRoutes(me, router, loads.gaps)
+        self.routes = routes = GuardianRoutes(me, router, loads.gaps)
         self._supports = context.directory.supports
         self._loads = loads
         self._pace = context.pace
@@ -186,7 +186,7 @@ class JobReplicator:
         self._events: list[ReplicationEvent] = []
         self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
         """The incarnation in each follower's latest reply, and until when it is presumed alive."""
-        self._memory = GuardianMemory.from_random(rng)
+        self.memory = GuardianMemory.from_random(rng)
         self.departed = DepartedJobs()
         self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
         self.answer_if_removed = lambda source, message, now: None
@@ -395,7 +395,7 @@ class JobReplicator:
     def _on_raft_message(self, source: NodeId, message: RaftMessage, now: Instant) -> list[Effect]:
         """Pass a message to a job's Raft member, which an append or a vote request may create."""
         name = message.job
-        is_vouched = isinstance(message, RequestVote) and self._memory.proves_absence(message)
+        is_vouched = isinstance(message, RequestVote) and self.memory.proves_absence(message)
         effects: list[Effect] = []
         if is_new := name not in self.replicas:
             if (answer := self.answer_if_removed(source, message, now)) is not None:
@@ -500,7 +500,7 @@ class JobReplicator:
         """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
         for name, replica in self._table.end_fetch(cid, is_stored=False):
             replica.missing[cid] = None
-            gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
+            gaps = (self.routes.gap_ns(node, now) for node in replica.raft.others)
             replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
             self._table.refresh(name, now)
 
@@ -563,20 +563,20 @@ class JobReplicator:
     def _incarnation(self) -> Incarnation | None:
         """The incarnation for replies, or None if this node may soon have to ignore a new job."""
         is_nearly_full = len(self.live) >= REPLICATED_JOBS_MAX * 7 // 8
-        return None if is_nearly_full else self._memory.incarnation
+        return None if is_nearly_full else self.memory.incarnation
 
     # --- one job --------------------------------------------------------------------------------
 
     def _add(self, name: JobId) -> ReplicatedJob:
-        raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
+        raft = RaftNode(self._me, name, self.routes.trip_ns, RecordCheck().faults, self._pace)
         replica = ReplicatedJob(raft, self._holds, self._local_deadline)
-        raft.admission.incarnation = self._memory.incarnation_for(name)
+        raft.admission.incarnation = self.memory.incarnation_for(name)
         raft.admission.founders = lambda: founders_of(raft.rows)
         raft.admission.lists_absent = lambda leader: self._supports(
             leader, abilities.JOB_IDENTITIES
         )
         replica.raft.is_retiring = self._router.outages.is_retiring
-        replica.raft.gaps = self._routes.new_gap_waits()
+        replica.raft.gaps = self.routes.new_gap_waits()
         self._table.add(name, replica)
         return replica
 
@@ -649,7 +649,7 @@ class JobReplicator:
 
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
         offer = self._messenger.send(node, message, now)
-        gap_ns = self._routes.gap_ns(node, now)
+        gap_ns = self.routes.gap_ns(node, now)
         lifetime_ns = gap_ns + PASS_TOLERANCE_NS + offer.lifetime_ns
         return replace(offer, lifetime_ns=lifetime_ns) if gap_ns else offer
 
@@ -769,5 +769,5 @@ class JobReplicator:
             self._retire(name)
         self.replicas[name].release_blobs()
         raft = self._table.remove(name).raft
-        self._memory.on_evicted(name)
+        self.memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW.prefix}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

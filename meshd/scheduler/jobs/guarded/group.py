@@ -1,0 +1,215 @@
+"""This node's member of one service's Raft group, and the blobs that it needs to take over."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+from msgspec import msgpack
+
+from meshd.core import BlobWanted, Effect, OwnerKind, Persist
+from meshd.scheduler.jobs.guarded.record import (
+    DEFINITION_KEY,
+    POINTER_ROW,
+    GroupPointer,
+    RequestOutcome,
+    ServiceDefinition,
+    ServiceState,
+    TurnResult,
+    read_definition,
+    read_reason,
+    read_state,
+)
+from meshd.scheduler.jobs.timing import FETCH_NS, earliest
+from meshd.scheduler.replication.raft import RaftNode
+from meshd.scheduler.replication.reconfiguration import MembershipChange
+from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.state import END_KEY
+from protocols.types import Cid, Instant, JobId, NodeId
+
+GUARDIANS_MIN = 3
+"""Number of members below which the group of a service never shrinks."""
+
+ANSWERS_KEPT = 8
+"""Number of the latest states with answers that a guardian keeps, for repeated requests."""
+
+STATES_KEPT = 4
+"""Number of its latest states that a leader keeps, so that a slow follower can finish a fetch."""
+
+
+@dataclass(slots=True, eq=False)
+class ServiceGroup:
+    """All that this node knows of one service with guardians, of which it is or was one."""
+
+    raft: RaftNode
+    pointer: GroupPointer | None = None
+    """The service's definition and guardians, or None until its first rows have been stored."""
+    committed: TurnResult = field(default_factory=TurnResult)
+    """The newest state that this node knows to be committed. Others may know a newer one."""
+    membership: MembershipChange = field(default_factory=MembershipChange)
+    last_leader: NodeId | None = None
+    """The latest other node that has sent an append."""
+    proposed_blobs: deque[Cid] = field(default_factory=lambda: deque(maxlen=STATES_KEPT))
+    fetching: dict[Cid, NodeId] = field(default_factory=dict)
+    """The blobs that have been requested, each with the node that was asked first."""
+    fetch_at: Instant | None = None
+    """Time before which no failed fetch is retried, or None."""
+    quiet_at: Instant | None = None
+    """Time from which the leader of a stopped service no longer tells silent followers, or None."""
+    reported: tuple[object, ...] = ()
+    """The facts about the group as they were when its last change was reported."""
+
+    @property
+    def id(self) -> JobId:
+        """The service's name with a tag, which differs each time that a service is started."""
+        return self.raft.job
+
+    @property
+    def definition(self) -> ServiceDefinition:
+        assert self.pointer is not None
+        return self.pointer.definition
+
+    @property
+    def is_guardian(self) -> bool:
+        """Whether this node has the service's record. If not, it knows only whom to ask."""
+        return bool(self.raft.rows)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this node guards the service, and does not know it to have stopped."""
+        return self.is_guardian and not self.is_stopped
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The node that probably leads the group, or None."""
+        voice = self.raft.hard_state.voice
+        return voice if self.raft.is_leader or voice != self.raft.me else None
+
+    @property
+    def guardians(self) -> tuple[NodeId, ...]:
+        """The last known members of the group, leader first."""
+        known = self.pointer.guardians if self.pointer else ()
+        nodes = (node for node in known if self.is_guardian or node != self.raft.me)
+        return tuple(sorted(nodes, key=lambda node: (node != self.leader, node)))
+
+    @property
+    def is_formed(self) -> bool:
+        """Whether the service has had all of its guardians, before which it takes no turn."""
+        if not self.is_guardian or self.newest.latest.turn:
+            return True
+        state = self.raft.hard_state
+        return len(state.members) >= self.definition.guardians and not state.absent
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the service's end is known here to be committed."""
+        if self.is_guardian or self.pointer is None:
+            return self.raft.is_job_ended
+        return self.pointer.end is not None
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the service's end has been proposed, and perhaps committed."""
+        return END_KEY in self.raft.pending_rows
+
+    @property
+    def reason(self) -> str:
+        """The error code with which the service was cancelled, or "" if it was not."""
+        if self.raft.is_job_ended:
+            return str(read_reason(self.raft.rows[END_KEY]))
+        return (self.pointer.end or "") if self.pointer else ""
+
+    def has_quorum(self, now: Instant) -> bool:
+        """Return whether a majority answers this leader, or this follower hears a leader."""
+        return self.is_guardian and self.raft.hears_leader(now)
+
+    def next_deadline(self) -> Instant | None:
+        at = self.raft.next_deadline()
+        if at is not None and self.quiet_at is not None and at >= self.quiet_at:
+            at = None
+        needs_look = self.raft.is_leader and not self.is_stopped
+        return earliest(at, self.fetch_at, self.membership.look_at if needs_look else None)
+
+    # --- the state ------------------------------------------------------------------------------
+
+    @property
+    def newest(self) -> ServiceState:
+        """The newest value of the register that is stored or proposed. It may never commit."""
+        return _state_in(self.raft.pending_rows.get(REGISTER_KEY))
+
+    @property
+    def is_committing(self) -> bool:
+        """Whether `newest` is not known to be committed."""
+        return self.raft.pending_rows.get(REGISTER_KEY) != self.raft.register.committed
+
+    @property
+    def forgotten_turn(self) -> int:
+        """The turn of the newest request whose id may have been evicted, or -1 if there is none."""
+        return self.newest.forgotten_turn
+
+    def outcome(self, request: str) -> RequestOutcome | None:
+        """Return the outcome of the request with an id, if it is known here to be committed."""
+        return _state_in(self.raft.register.committed).outcome(request)
+
+    def read_rows(self) -> list[Effect]:
+        """Bring `committed` and `pointer` up to date, and return the write of a changed pointer."""
+        raft = self.raft
+        if not raft.rows:
+            return []
+        known = self.newest.prior if self.is_committing else self.newest.latest
+        if known.turn >= self.committed.turn:
+            self.committed = known
+        if self.pointer is not None and self.pointer.guardians == raft.hard_state.members:
+            return []
+        definition = read_definition(raft.rows[DEFINITION_KEY])
+        return self.point_to(GroupPointer(definition, raft.hard_state.members, self.committed))
+
+    def point_to(self, pointer: GroupPointer) -> list[Effect]:
+        """Replace the pointer, and return the effect that stores it."""
+        self.pointer = pointer
+        self.committed = pointer.last
+        return [Persist(POINTER_ROW.prefix + self.id, msgpack.encode(self.pointer))]
+
+    # --- blobs ----------------------------------------------------------------------------------
+
+    @property
+    def missing_blobs(self) -> list[Cid]:
+        """The blobs that this node lacks, and would need for the next turn."""
+        needed = (*self.definition.spec.cids, self.newest.blob) if self.is_active else ()
+        return [cid for cid in needed if cid and cid not in self.raft.register.stored_blobs]
+
+    @property
+    def held_blobs(self) -> list[Cid]:
+        """The blobs that this node keeps or fetches for the service."""
+        register = self.raft.register
+        cids = [register.deferred.blob] if register.deferred else []
+        if not self.is_guardian:
+            return cids
+        newest = self.newest
+        answers = dict.fromkeys(each.state for each in newest.outcomes if each.state)
+        kept = [newest.blob, self.committed.state, *list(answers)[-ANSWERS_KEPT:]]
+        if self.is_active:
+            kept += self.definition.spec.cids
+            kept += self.proposed_blobs if self.raft.is_leader else ()
+        return [*cids, *self.missing_blobs, *(c for c in kept if c and c in register.stored_blobs)]
+
+    def fetch(self) -> list[Effect]:
+        """Request the missing blobs from the leader, with the other guardians as fallbacks."""
+        raft = self.raft
+        sources = [node for node in self.guardians if node != raft.me]
+        is_due = sources and self.fetch_at is None
+        wanted = dict.fromkeys(self.missing_blobs, sources[0]) if is_due else {}
+        if deferred := raft.register.deferred:
+            wanted[deferred.blob] = deferred.source
+        new = [(cid, node) for cid, node in wanted.items() if self.fetching.get(cid) != node]
+        self.fetching = wanted
+        kind = OwnerKind.GUARDED_SERVICE
+        return [
+            BlobWanted(cid, node, FETCH_NS, fallbacks=raft.others, owner=kind) for cid, node in new
+        ]
+
+
+@lru_cache(128)
+def _state_in(value: bytes | None) -> ServiceState:
+    return ServiceState() if value is None else read_state(value)

@@ -1,0 +1,381 @@
+"""Runs the turns of the services with guardians that this node leads.
+
+A turn is an unreplicated job of the leader, as it is without guardians. Its output counts only once
+the group has committed it, together with the ids of the requests that it took. The next turn waits
+for that commit, so a deposed leader can waste one turn but change nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from msgspec import msgpack
+
+from meshd.core import (
+    BlobDamaged,
+    BlobFailed,
+    BlobStored,
+    Effect,
+    Event,
+    JobCancelled,
+    JobForgotten,
+    Note,
+    PayloadArrived,
+    ReportJob,
+    ServiceWanted,
+    Started,
+    TimerFired,
+)
+from meshd.core.deadlines import DeadlineReporter
+from meshd.core.storage import DAMAGED
+from meshd.core.trust.trust import Trust
+from meshd.network.context import NodeContext
+from meshd.scheduler.jobs.guarded.group import ServiceGroup
+from meshd.scheduler.jobs.guarded.groups import ServiceGroups
+from meshd.scheduler.jobs.guarded.record import (
+    GroupPointer,
+    ServiceDefinition,
+    TurnResult,
+    read_definition,
+)
+from meshd.scheduler.jobs.identity import first_guarded_run, is_guarded_turn
+from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.services import (
+    EXCLUDED_NS,
+    LOOK_AGAIN_NS,
+    REQUESTS_MAX,
+    SERVICES_MAX,
+    TAKEN_MAX,
+    Service,
+    ServiceRow,
+    TurnDriver,
+    with_requests,
+)
+from meshd.scheduler.jobs.states import job_specs
+from meshd.scheduler.jobs.timing import earliest
+from protocols.bounds import ROW_BYTES_MAX
+from protocols.errors import UNREADABLE, InputError, MeshError
+from protocols.types import Instant, JobId, NodeId
+
+
+@dataclass(slots=True)
+class LedService(Service):
+    """A service during one term in which this node leads it. Its `row` may be uncommitted."""
+
+    group: ServiceGroup = field(kw_only=True)
+    noted_turn: int = 0
+    """The latest turn whose commit has been noted."""
+
+
+class GuardedServices(TurnDriver[LedService], DeadlineReporter):
+    """Guards services, and drives the turns of those that this node leads.
+
+    Other machines may call its commands directly, and must return their effects.
+
+    Attributes:
+        on_change: Is called when a group has committed a state or its end, has a new leader or
+            new members, or has been restored or evicted. It adds effects.
+    """
+
+    def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
+        super().__init__(context.me, context.router, scheduler, trust)
+        self._ownership = Ownership(context.me, trust)
+        self._groups = ServiceGroups(context, scheduler, self._ownership, self._on_step)
+        self._led: dict[JobId, LedService] = {}
+        self.on_change: Callable[[ServiceGroup, Instant], list[Effect]] = lambda group, now: []
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def view(self) -> tuple[ServiceGroup, ...]:
+        """Return the services that this node guards or has guarded. Do not modify them."""
+        return tuple(group for group in self._groups.by_id.values() if group.pointer is not None)
+
+    def named(self, name: str) -> list[ServiceGroup]:
+        """Return the known services of a name, those that run here first and then the newest."""
+        groups = (group for group in self.view() if group.definition.name == name)
+        return sorted(groups, key=lambda g: (not g.is_active, -g.definition.begun_at, g.id))
+
+    def find(self, group: JobId) -> ServiceGroup | None:
+        found = self._groups.by_id.get(group)
+        return found if found is not None and found.pointer is not None else None
+
+    def led(self, group: JobId) -> LedService | None:
+        """Return a running service if this node leads it, and has committed in its term."""
+        return self._led.get(group)
+
+    def next_deadline(self) -> Instant | None:
+        looks = (service.look_at for service in self._led.values())
+        return earliest(*looks, *(group.next_deadline() for group in self._groups.by_id.values()))
+
+    # --- commands -------------------------------------------------------------------------------
+
+    def check_start(self, wanted: ServiceWanted, now: Instant) -> None:
+        """Check that a service with guardians can be started here.
+
+        Raises:
+            InputError: "bad-service" if its definition cannot be replicated.
+            MeshError: "services-full", or "too-few-guardians" if this node knows all others and
+                too few of them qualify.
+        """
+        definition = self._define(wanted, now)
+        if self._groups.is_full:
+            message = f"this daemon guards {SERVICES_MAX} services already"
+            raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
+        others = (node for node in self._router.directory.members if node != self._me)
+        count = sum(self._groups.recruitment.admits(definition, node) for node in others)
+        if count + 1 < definition.guardians and self._router.gossip_hops is None:
+            noun = "satellites" if definition.in_orbit else "nodes"
+            raise MeshError(
+                "too-few-guardians",
+                f"{definition.guardians} guardians need {definition.guardians - 1} other {noun} of "
+                f"this operator that can guard services, but this daemon knows {count}; start or "
+                "upgrade more daemons, or ask for fewer guardians",
+            )
+
+    def ask(self, group: JobId, request: str, text: str, now: Instant) -> list[Effect]:
+        """Queue a request for the next turn, unless its id is queued or has an outcome already.
+
+        Raises:
+            MeshError: "no-quorum", "not-running", "request-refused" if the queue is full or the
+                text cannot be an argument, or "request-exists" if the id has another text. This
+                call has then queued nothing.
+        """
+        service = self._leading(group, now)
+        name = service.name
+        outcome = service.group.newest.outcome(request)
+        queued = dict(service.requests).get(request)
+        if queued == text or (outcome is not None and outcome.is_for(text)):
+            return []
+        if queued is not None or outcome is not None:
+            message = f"{name} has had another text with the id {request!r}; use a new id"
+            raise MeshError("request-exists", message)
+        if service.group.is_stopping or not service.group.is_formed:
+            raise MeshError("no-quorum", f"{name} is waiting for its guardians; try again")
+        if len(service.requests) >= REQUESTS_MAX:
+            raise MeshError("request-refused", f"{name} has too many requests already")
+        try:
+            job_specs.decode(msgpack.encode(with_requests(service.row, (text,) * TAKEN_MAX)))
+        except UNREADABLE as error:
+            message = f"the text cannot be an argument of the program of {name}: {error}"
+            raise MeshError("request-refused", message) from None
+        self.report_deadline()
+        return self._queue(service, request, text, now)
+
+    def stop(self, group: JobId, now: Instant) -> list[Effect]:
+        """Propose the end of a service, unless it has stopped, or raise "no-quorum"."""
+        known = self.find(group)
+        if known is not None and known.is_stopped:
+            return []
+        return self._stop(self._leading(group, now), "", now)
+
+    def discard(self, group: JobId, now: Instant) -> list[Effect]:
+        """Forget a service whose majority is lost for good. It goes on if a majority is left."""
+        known = self.find(group)
+        return [] if known is None else self._groups.forget(known, now)
+
+    def learn(
+        self,
+        group: JobId,
+        guardians: tuple[NodeId, ...],
+        last: TurnResult,
+        end: str | None,
+        now: Instant,
+    ) -> list[Effect]:
+        """Store what a guardian has reported of a service that this node no longer guards.
+
+        Args:
+            last: The newest committed state. A report with an older one than is known is ignored.
+            end: The service's `reason` if it has stopped, or else None.
+        """
+        known = self.find(group)
+        if known is None or known.is_guardian or known.is_stopped:
+            return []
+        if last.turn < known.committed.turn:
+            return []
+        pointer = GroupPointer(known.definition, guardians, last, end)
+        return known.point_to(pointer) + self._on_step(known, now)
+
+    def _leading(self, group: JobId, now: Instant) -> LedService:
+        known = self.find(group)
+        name = group if known is None else known.definition.name
+        if known is not None and known.is_stopped:
+            raise MeshError("not-running", f"{name} was stopped")
+        service = self._led.get(group)
+        if service is None or not service.group.has_quorum(now):
+            message = f"no majority of the guardians of {name} is in reach; try again later"
+            raise MeshError("no-quorum", message)
+        return service
+
+    def _define(self, wanted: ServiceWanted, now: Instant) -> ServiceDefinition:
+        """Return a new service's definition as a guardian will read it, or raise "bad-service"."""
+        spec = job_specs.decode(wanted.spec)
+        schedule = (wanted.every_ns, now, wanted.turns)
+        owners = (wanted.user or None, self._me, self._ownership.owner(self._me))
+        guardians = (wanted.guardians, self._router.geometry.has_orbits)
+        row = msgpack.encode((wanted.service, spec, *schedule, *owners, *guardians))
+        try:
+            if len(row) > ROW_BYTES_MAX:
+                raise ValueError(f"its job has over {ROW_BYTES_MAX} bytes; move data into files")
+            return read_definition(row)
+        except UNREADABLE as error:
+            message = f"{wanted.service} cannot have {wanted.guardians} guardians: {error}"
+            raise InputError("bad-service", message) from None
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        self.report_deadline()
+        match event:
+            case PayloadArrived():
+                return self._groups.on_message(event, now)
+            case ReportJob():
+                return self._on_report(event, now)
+            case BlobStored() | BlobFailed() | BlobDamaged():
+                has_failed = not isinstance(event, BlobStored)
+                return self._groups.on_blob(event.cid, now, has_failed=has_failed)
+            case ServiceWanted():
+                return self._groups.found(self._define(event, now), now) if event.guardians else []
+            case Started(rows=rows):
+                return [*self._groups.restore(rows, now), *self._drop_old_turns()]
+            case _:
+                assert isinstance(event, TimerFired)
+        effects = self._groups.wake(now)
+        for service in list(self._led.values()):
+            if service.look_at <= now:
+                effects += self._advance(service, now)
+        return effects
+
+    def _drop_old_turns(self) -> list[Effect]:
+        """Delete the turns from before a restart, since their requests are no longer known."""
+        views = self._scheduler.coordinator.view()
+        jobs = (view.job for view in views if is_guarded_turn(view.job, view.row.spec))
+        return [effect for job in jobs for effect in (JobCancelled(job), JobForgotten(job))]
+
+    def _on_step(self, group: ServiceGroup, now: Instant) -> list[Effect]:
+        """Begin or cease to lead a service, and report what its group has committed."""
+        self.report_deadline()
+        raft = group.raft
+        is_kept = group.id in self._groups.by_id
+        leads = is_kept and raft.has_committed_in_term and not group.is_stopped
+        roles = (leads, group.leader, group.guardians, group.is_guardian, group.is_formed)
+        facts = (*roles, raft.register.committed, group.is_stopped, is_kept)
+        if facts == group.reported:
+            return []
+        group.reported = facts
+        effects: list[Effect] = []
+        if leads and group.id not in self._led:
+            self._led[group.id] = self._take_over(group, now)
+        if (service := self._led.get(group.id)) is not None:
+            service.look_at = now
+            effects += _notes(service)
+            if not leads:
+                del self._led[group.id]
+                effects += self._drop_jobs(service)
+        return effects + self.on_change(group, now)
+
+    def _take_over(self, group: ServiceGroup, now: Instant) -> LedService:
+        """Resume a service from its committed state, away from the leader that has gone silent."""
+        definition = group.definition
+        last = group.committed
+        incarnation = group.raft.admission.incarnation
+        row = ServiceRow(
+            definition.spec,
+            definition.every_ns,
+            definition.begun_at,
+            definition.turns,
+            runs=first_guarded_run(group.id, group.raft.hard_state.term, incarnation),
+            turn=last.turn,
+            state=last.state,
+            node=last.node,
+            user=definition.user,
+        )
+        due_at = min(last.at, now) + row.every_ns if last.turn else now
+        service = LedService(definition.name, row, due_at, now, group=group, noted_turn=last.turn)
+        service.why = "elected" if last.turn else "begun"
+        if group.last_leader is not None:
+            service.excluded[group.last_leader] = now + EXCLUDED_NS
+        return service
+
+    # --- one turn after another -----------------------------------------------------------------
+
+    def _advance(self, service: LedService, now: Instant) -> list[Effect]:
+        """Propose the result of a turn that has ended, or go on if the last one is committed."""
+        group = service.group
+        service.look_at = now + LOOK_AGAIN_NS
+        effects = self._settle(service, now)
+        if group.is_committing or group.is_stopping:
+            return effects
+        if self._trust.is_revoked(group.definition.origin):
+            return effects + self._stop(service, "revoked", now)
+        if 0 < service.row.turns <= service.row.turn:
+            return effects + self._stop(service, "", now)
+        if group.missing_blobs:
+            service.code = DAMAGED
+            return effects
+        may_run = group.is_formed and group.has_quorum(now)
+        return effects + self._schedule(service, now) if may_run else effects
+
+    def _stop(self, service: LedService, reason: str, now: Instant) -> list[Effect]:
+        dropped = self._drop_jobs(service)
+        return self._groups.end(service.group, reason, now) + dropped
+
+    def _on_turn(
+        self, service: LedService, before: ServiceRow, taken: list[tuple[str, str]], now: Instant
+    ) -> list[Effect]:
+        row = service.row
+        assert row.maker is not None
+        state = service.group.newest.after(TurnResult(row.turn, row.state, now, row.node), taken)
+        return [*self._groups.propose(service.group, state, now), JobForgotten(row.maker)]
+
+    def _blames_requests(self, service: LedService) -> bool:
+        """Count only a failed run and not a lost node, because the failure of an id is final."""
+        view = self._scheduler.coordinator.find(service.row.job) if service.row.job else None
+        has_failed = view is not None and view.shards[0].failures > 0
+        return has_failed and super()._blames_requests(service)
+
+    def _on_refused(
+        self, service: LedService, request: tuple[str, str], code: str, now: Instant
+    ) -> list[Effect]:
+        """Commit the failure, so that no delayed copy of the request takes effect after it."""
+        state = service.group.newest
+        failed = state.after(state.latest, [request], code or "request-refused")
+        return self._groups.propose(service.group, failed, now)
+
+    def _save(self, service: LedService) -> list[Effect]:
+        """Store nothing, because a new term starts from the group's record alone."""
+        return []
+
+    def _stays(self, service: LedService, now: Instant, at: Instant) -> dict[NodeId, Instant]:
+        """Narrow the choice for a service without a place to the nodes least likely to pause it.
+
+        The leader is best, because the service then depends on no further node.
+        """
+        stays = super()._stays(service, now, at)
+        if service.place is not None:
+            return stays
+        is_grounded = self._groups.recruitment.is_grounded
+        definition = service.group.definition
+        risks = {
+            node: (node in service.excluded, is_grounded(definition, node), node != self._me)
+            for node in stays
+        }
+        least = min(risks.values(), default=None)
+        return {node: until for node, until in stays.items() if risks[node] == least}
+
+
+def _notes(service: LedService) -> list[Effect]:
+    """Return the notes on a turn and on an end that this leader has just committed."""
+    group = service.group
+    result = group.committed
+    fields = {"service": service.name, "group": group.id}
+    notes: list[Effect] = []
+    if result.turn > service.noted_turn:
+        service.noted_turn = result.turn
+        state = result.state or ""
+        notes.append(Note("service-committed", {**fields, "turn": result.turn, "state": state}))
+    if group.is_stopped:
+        reason = {"reason": group.reason} if group.reason else {}
+        notes.append(Note("service-stopped", {**fields, **reason}))
+    return notes
