@@ -32,6 +32,7 @@ from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
 from protocols.recovery import RecoveryMessage
 from protocols.renewal import RenewalMessage
+from protocols.service import ServiceMessage
 from protocols.standing import StandingMessage
 from protocols.zones import ZoneMessage
 
@@ -191,6 +192,9 @@ HEALTH: Codec[HealthNotice] = Codec(HealthNotice)
 
 RECOVERY: Codec[RecoveryMessage] = Codec(RecoveryMessage)
 """The codec of the messages with which a restored node asks about its jobs."""
+
+SERVICE_CALLS: Codec[ServiceMessage] = Codec(ServiceMessage)
+"""The codec for payloads on packet port "service.call", which reach a service's guardians."""
 
 RENEWAL: Codec[RenewalMessage] = Codec(RenewalMessage)
 """The codec for payloads on packet port "node.certificate", which renew certificates."""

@@ -11,9 +11,11 @@ from nodes without the feature.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cache, lru_cache
 from operator import attrgetter
 from typing import NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -142,6 +144,12 @@ MODEL = "model."
 MODEL_NAME_MAX = 96
 """Maximum length of a served model's name, in characters."""
 
+SERVICES = "services."
+"""Prefix of the feature that is a Bloom filter of the names of a node's services with guardians.
+
+Each name sets one of 256 bits, so the presence has room for any number of them.
+"""
+
 PYTHON = "python."
 """Prefix of the feature `python.MAJOR.MINOR`, which says that a node offers that Python.
 
@@ -213,6 +221,25 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
 def can_decrypt(advertised: Iterable[str]) -> bool:
     """Return whether a node with the advertised features decrypts the payloads of its packets."""
     return V4 in advertised
+
+
+def service_features(names: Iterable[str]) -> tuple[str, ...]:
+    """Return the features of a node that knows the services with these names, if it knows any."""
+    bits = sum(set(map(_service_bit, names)))
+    return (f"{SERVICES}{bits:x}",) if bits else ()
+
+
+def may_know_service(features: Iterable[str], name: str) -> bool:
+    """Return whether a node's features advertise a service. There can be false positives."""
+    for feature in features:
+        if feature.startswith(SERVICES):
+            with suppress(ValueError):
+                return bool(int(feature.removeprefix(SERVICES), 16) & _service_bit(name))
+    return False
+
+
+def _service_bit(name: str) -> int:
+    return 1 << crc32(name.encode()) % 256
 
 
 def accelerators_in(features: Iterable[str]) -> list[str]:

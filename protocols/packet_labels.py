@@ -43,6 +43,7 @@ class PacketLabel(StrEnum):
     ROLL_CALLS = "z"
     RUN_QUERIES = "rq"
     SCHEDULER = "y"
+    SERVICE_CALLS = "sv"
     SERVICE_REPLICATION = "sg"
     SHARD_RUNNER = "h"
     SIMULATED_APPLICATION = "a"

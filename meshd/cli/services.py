@@ -6,9 +6,9 @@ satellite leaves the region, it passes the latest state to its successor.
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import Annotated, Any
-from urllib.parse import quote
 
 import msgspec
 import typer
@@ -30,10 +30,12 @@ from meshd.cli.output import (
     user_column,
 )
 from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
+from meshd.cli.serve import EVERYWHERE
 from meshd.client.connection import Client
+from meshd.client.mesh import Mesh
 from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob
 from protocols.errors import InputError
 
@@ -54,9 +56,42 @@ SERVICE_OPTION_OF_KEY = {
 }
 """The option of `meshd service run` that sets each key of a job file."""
 
+RADIUS_KM = 1_000.0
+"""Default radius of the region over which a service runs."""
+
 Name = Annotated[
     str,
     typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
+]
+Address = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME",
+        help="Name of the service, or the address of one with guardians.",
+        autocompletion=complete_service,
+    ),
+]
+Place = Annotated[
+    str, typer.Option("--region", help=f"{PLACE_HELP} With everywhere, any node runs the turns.")
+]
+Guardians = Annotated[
+    int,
+    typer.Option(
+        "--guardians",
+        help="Number of nodes that replicate the state. With 3, 5 or 7, the service outlives this "
+        "daemon, and any daemon can ask, show and stop it.",
+    ),
+]
+RequestId = Annotated[
+    str | None,
+    typer.Option(
+        "--id",
+        help="Id for the request to a service with guardians. Makes the command idempotent: the "
+        "request changes the state once, even if it is repeated at another daemon.",
+    ),
+]
+Timeout = Annotated[
+    str, typer.Option("--timeout", help="Maximum time to wait for the answer, such as 2m.")
 ]
 Command = Annotated[
     list[str] | None,
@@ -92,8 +127,8 @@ Estimate = Annotated[
 def run(
     name: Name,
     command: Command = None,
-    place: Annotated[str, typer.Option("--region", help=PLACE_HELP)] = "",
-    radius_km: Radius = 1_000.0,
+    place: Place = "",
+    radius_km: Radius = RADIUS_KM,
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
     kind: Kind = "command",
@@ -102,6 +137,7 @@ def run(
     model: Module = None,
     every: Interval = "10s",
     estimate_s: Estimate = 1.0,
+    guardians: Guardians = 1,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -125,10 +161,26 @@ def run(
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     with naming_options(work | {"name": name, "place": place}, SERVICE_OPTION_OF_KEY):
         spec = _turn(name, work, place, motion, client)
-        answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
+        replicas = {} if guardians == 1 else {"guardians": guardians}  # Older daemons lack the key.
+    with working(f"starting {name}"):
+        answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s, **replicas)
+    _print_warnings(answer)
+    print_outcome(answer, _started(answer, place), json)
+
+
+def _started(answer: dict[str, Any], place: str) -> str:
+    name = answer["service"]
+    where = place if place.lower() == EVERYWHERE else f"over {place}"
+    if not answer.get("address"):
+        return f"{name} runs {where}; its state: meshd service show {name}"
+    guardians = ", ".join(answer["guardians"])
+    command = f"meshd service show {shlex.quote(answer['address'])}"
+    return f"{name} is to run {where}, guarded by {guardians}; its state, at any node: {command}"
+
+
+def _print_warnings(answer: dict[str, Any]) -> None:
     for warning in answer.get("warnings", ()):
         print_warning(warning)
-    print_outcome(answer, f"{name} runs over {place}; its state: meshd service show {name}", json)
 
 
 def _turn(
@@ -142,11 +194,16 @@ def _turn(
     from meshd.host.jobfiles import build, read
     from meshd.orbits.sky.regions import find_region
 
-    label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
-    region = find_region(label, motion["radius_km"], outline)
-    document = ParsedDocument({**work, "placement": {"region": {"place": place, **motion}}})
-    job = build.build(read.check_job(document, Path(), "the job", name))
-    if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
+    area = None
+    if place.lower() != EVERYWHERE:
+        label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
+        region = find_region(label, motion["radius_km"], outline)
+        area = region.area
+        work = {**work, "placement": {"region": {"place": place, **motion}}}
+    elif motion != {"radius_km": RADIUS_KM, "speed_km_h": 0, "heading_deg": 0}:
+        raise InputError("usage", "--region everywhere has no radius, speed or heading; omit them")
+    job = build.build(read.check_job(ParsedDocument(work), Path(), name, name))
+    if area and area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
     if "image" in job.spec and not work["command"] and work["entrypoint"] is None:
         job.spec["shards"][0]["command"] = _own_arguments(job)
@@ -169,7 +226,7 @@ def _own_arguments(job: BuiltJob) -> list[str]:
 
 
 def ls(home: Home = None, json: Json = False) -> None:
-    """List the services that this daemon manages.
+    """List the services that this daemon has started or guards.
 
     Example: meshd service ls
     """
@@ -195,6 +252,8 @@ def ls(home: Home = None, json: Json = False) -> None:
 def _status(row: dict[str, Any]) -> str:
     if row["code"] == "revoked" and row["status"] == "stopped":
         return "stopped (revoked)"
+    if not row.get("is_current", True):
+        return f"{row['status']} (as last heard)"
     return f"{row['status']} (last turn: {row['code']})" if row["code"] else str(row["status"])
 
 
@@ -203,12 +262,14 @@ def _brief(text: str | None) -> str | None:
     return line[:40] or None
 
 
-def show(name: Name, home: Home = None, json: Json = False) -> None:
+def show(name: Address, home: Home = None, json: Json = False) -> None:
     """Show a service's state and the satellites that ran it.
 
     Example: meshd service show count
     """
-    answer = Client(home).get(_path(name))
+    answer = Mesh(home).service(name)
+    name = answer["service"]
+    _print_warnings(answer)
     if json:
         print_json(answer)
         return
@@ -224,8 +285,11 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
             ("state", _brief(answer["text"]) or answer["state"]),
             ("now on", answer["node_name"]),
             ("next", answer["next_name"]),
+            *(_replication(answer) if answer.get("address") else ()),
         ]
     )
+    if answer["turns"] and not answer["tenures"]:  # The history ends with a restart or a leader.
+        return
     print_line("")
     columns: Columns = {
         "SATELLITE": "node_name",
@@ -238,26 +302,37 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
     print_records(answer["tenures"], columns, "no satellite has run it yet")
 
 
+def _replication(answer: dict[str, Any]) -> list[tuple[str, object]]:
+    """Return the fields that `meshd service show` adds for a service with guardians."""
+    age_s = answer["state_age_s"]
+    stale = "none with a majority is in reach, so there may be a newer state"
+    return [
+        ("state age", None if age_s is None else f"{age_s:,.1f} s"),
+        ("leader", answer["leader_name"] if answer["is_current"] else stale),
+        ("guardians", ", ".join(answer["guardians"])),
+        ("address", answer["address"]),
+    ]
+
+
 _WHY = {
     "begun": "the service started",
     "left": "the satellite before left the region",
+    "elected": "another guardian became the leader",
     "restarted": "this daemon restarted",
 }
 """Text for the WHY column of `meshd service show`, by the reason a satellite took over."""
 
 
-def _path(name: str) -> str:
-    return f"/v1/services/{quote(name, safe='') or '-'}"
-
-
 def ask(
-    name: Name,
+    name: Address,
     text: Annotated[
         str,
         typer.Argument(
             metavar="TEXT", help="Text to append to the program's arguments for this run."
         ),
     ],
+    id: RequestId = None,
+    timeout: Timeout = "30s",
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -267,17 +342,20 @@ def ask(
 
     Example: meshd service ask count 5
     """
-    answer = Client(home).post(f"{_path(name)}/ask", text=text)
+    with working(f"waiting for {name}"):
+        answer = Mesh(home).ask_service(name, text, id=id, wait_s=parse_seconds(timeout))
     if json:
         print_json(answer)
     else:
         print_bytes((answer["text"] or answer["state"]).rstrip("\n").encode() + b"\n")
 
 
-def stop(name: Name, home: Home = None, json: Json = False) -> None:
-    """Stop a service. This daemon keeps its last state.
+def stop(name: Address, home: Home = None, json: Json = False) -> None:
+    """Stop a service. Its last state is kept.
 
     Example: meshd service stop count
     """
-    answer = Client(home).post(f"{_path(name)}/stop")
+    with working(f"stopping {name}"):
+        answer = Mesh(home).stop_service(name)
+    _print_warnings(answer)
     print_outcome(answer, f"{name} has stopped after {answer['turns']} turns", json)

@@ -401,6 +401,46 @@ class AsyncMesh:
             finally:
                 ended.set()
 
+    async def service(self, name: str) -> dict[str, Any]:
+        """Return a service's state, its age and its guardians, as a `ServiceDetail` record.
+
+        Args:
+            name: Name or address of the service.
+
+        Raises:
+            MeshError: "unknown-service", or "no-quorum" if no node that knows it is in reach.
+        """
+        return await self._run(lambda: self._mesh.service(name))
+
+    async def ask_service(
+        self, name: str, text: str, *, id: str | None = None, wait_s: float = 30.0
+    ) -> dict[str, Any]:
+        """Pass a text to a service's next turn, and return the new state as a `ServiceAnswer`.
+
+        Args:
+            name: Name or address of the service.
+            text: The argument for the service's program.
+            id: Makes the call idempotent, at any daemon. The service must have guardians.
+            wait_s: Maximum time to wait for the answer.
+
+        Raises:
+            MeshError: "no-quorum" if no majority of the guardians is in reach, "outcome-unknown"
+                or "time-out" if the request may still take effect, "request-exists" if another
+                text has had this id, "not-running", or the code with which the program fails.
+        """
+        return await self._run(lambda: self._mesh.ask_service(name, text, id=id, wait_s=wait_s))
+
+    async def stop_service(self, name: str) -> dict[str, Any]:
+        """Stop a service, and return its `ServiceDetail` record with the last state.
+
+        Args:
+            name: Name or address of the service.
+
+        Raises:
+            MeshError: "unknown-service", or "no-quorum" and "outcome-unknown" as in `ask_service`.
+        """
+        return await self._run(lambda: self._mesh.stop_service(name))
+
     async def _run(self, ask: Callable[[], T]) -> T:
         import anyio  # imported lazily, so that blocking programs do not load it
 

@@ -22,6 +22,7 @@ from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files, publish_file, remove_files
 from meshd.client.receipts import RECEIPT_POLL_BACKOFF, await_receipt
 from meshd.client.sent_files import remember_files, request_retry
+from meshd.client.services import ServiceRequests
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob
@@ -61,7 +62,7 @@ class Letter:
     """The content of the letter."""
 
 
-class Mesh(LinkCalls):
+class Mesh(LinkCalls, ServiceRequests):
     """A blocking client that uses the mesh through one daemon.
 
     An instance is thread-safe, because each call opens its own connection. Methods that take the id

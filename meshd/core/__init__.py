@@ -104,6 +104,7 @@ from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.requests import RequestAnswered, RequestMade
 from meshd.core.run_queries import ReadTails, RunsWanted, TailsRead
+from meshd.core.service_calls import ServiceCalled
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
@@ -172,6 +173,7 @@ Event: TypeAlias = (
     | ServiceWanted
     | ServiceRequested
     | ServiceEnded
+    | ServiceCalled
     | StandingJobRemoved
     | StandingJobStopped
     | StandingJobWanted

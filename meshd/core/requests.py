@@ -10,9 +10,10 @@ import msgspec
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.job_requests import JobRequest
 from meshd.core.operator_requests import OperatorRequest
+from meshd.core.service_calls import CallService
 from protocols.types import Cid
 
-UserRequest: TypeAlias = JobRequest | OperatorRequest
+UserRequest: TypeAlias = JobRequest | OperatorRequest | CallService
 """Anything that a user can ask a node to do."""
 
 

@@ -387,7 +387,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "GET",
         "/v1/services/{service}",
         "Get the status of a service and the nodes that have hosted it",
-        ServicesApi.get,
+        ServicesApi.show,
     ),
     Operation(
         "POST",

@@ -83,6 +83,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.guarded.calls import ServiceCalls
 from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.predecessors import Predecessors
@@ -236,6 +237,7 @@ class Node:
     """Whether the node has announced a drain that has not ended yet."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
+    _service_features: tuple[str, ...] = ()
     _has_had_files = False
     """Whether the node has had published files in this run, which its presence then says."""
 
@@ -302,6 +304,7 @@ class Node:
         context = self.context
         self.services = Services(me, self.router, self.scheduler, self.trust)
         self.guarded = GuardedServices(context, self.scheduler, self.trust)
+        self.service_calls = ServiceCalls(context, self.trust, self.guarded)
         self.standing = StandingOrigin(context, self.trust, self.config.result_retention)
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs
@@ -376,6 +379,7 @@ class Node:
             self.recovery,
             self.predecessors,
             self.guarded,
+            self.service_calls,
             self.requests,
             *([self.roll_calls] if self.roll_calls else []),
         )
@@ -449,8 +453,10 @@ class Node:
             effects += [] if type(event) is Started else self._announce(now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
-        elif self._commits and not self._has_had_files and self.files.count:
-            effects += self._publish_presence(None, now)  # A job has published the first file.
+        elif self._service_features != self.service_calls.features or (
+            self._commits and not self._has_had_files and self.files.count  # A job's first file.
+        ):
+            effects += self._publish_presence(None, now)
         if now >= steady.save_at or (self._commits and now >= steady.stale_at):
             effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
@@ -489,7 +495,8 @@ class Node:
                 return []
             self.is_drained = event.drained
         elif event is None or isinstance(event, FilePublished):
-            if self._has_had_files or FILES in self.config.features or not self.files.count:
+            is_known = self._has_had_files or FILES in self.config.features or not self.files.count
+            if is_known and self._service_features == self.service_calls.features:
                 return []
         else:
             self._addresses = event.addresses[:ADDRESSES_MAX]
@@ -498,7 +505,8 @@ class Node:
     def _announce(self, now: Instant) -> list[Effect]:
         """Publish the presence that describes the node as it is."""
         self._has_had_files |= self.files.count > 0
-        features = self.config.features + self._models
+        self._service_features = self.service_calls.features
+        features = self.config.features + self._models + self._service_features
         if self._has_had_files and FILES not in features:
             features += (FILES,)
         config = replace(self.config, features=features)

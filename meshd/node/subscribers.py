@@ -84,6 +84,7 @@ from meshd.core import (
     RowsRead,
     RunReleased,
     RunsWanted,
+    ServiceCalled,
     ServiceEnded,
     ServiceRequested,
     ServiceWanted,
@@ -130,6 +131,7 @@ from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Bookings, LinkState, PassReport, Presence, SuspicionReport
 from protocols.recovery import RECOVERY_PORT
 from protocols.renewal import RENEWAL_PORT
+from protocols.service import SERVICE_CALL_PORT
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.zones import ZONE_PORT
 
@@ -161,8 +163,9 @@ class Part(IntEnum):
     RECOVERY = 21
     PREDECESSORS = 22
     GUARDED_SERVICES = 23
-    REQUESTS = 24
-    ROLL_CALLS = 25
+    SERVICE_CALLS = 24
+    REQUESTS = 25
+    ROLL_CALLS = 26
     """This machine comes last, because only some nodes have it."""
 
 
@@ -332,6 +335,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     CHILD_PORT: (Part.SCHEDULER,),
     GUARD_PORT: (Part.SCHEDULER, Part.RECOVERY),
     SERVICE_GUARD_PORT: (Part.GUARDED_SERVICES,),
+    SERVICE_CALL_PORT: (Part.SERVICE_CALLS,),
     RECOVERY_PORT: (Part.RECOVERY, Part.PREDECESSORS),
     ORDER_PORT: (Part.STANDING_MEMBER,),
     OUTCOME_PORT: (Part.STANDING,),
@@ -346,7 +350,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     LetterTaken: (Part.LETTERS,),
     # Blobs. `OWNERS_ONLY` narrows the last three.
     BlobOpened: (Part.BLOBS,),
-    BlobLoaded: (Part.PREDECESSORS,),
+    BlobLoaded: (Part.PREDECESSORS, Part.SERVICE_CALLS),
     PieceWritten: (Part.BLOBS,),
     BlobRejected: (Part.BLOBS,),
     BlobKept: (Part.BLOBS,),
@@ -416,6 +420,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     # Services and standing jobs.
     ServiceWanted: (Part.SERVICES, Part.GUARDED_SERVICES),
     ServiceRequested: (Part.SERVICES,),
+    ServiceCalled: (Part.SERVICE_CALLS,),
     ServiceEnded: (Part.SERVICES,),
     StandingJobWanted: (Part.STANDING,),
     StandingJobStopped: (Part.STANDING,),

@@ -55,8 +55,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Check `meshd nodes`, and submit the job again. Its id is free.",
         ),
         "outcome-unknown": (
-            "A strict submission could neither confirm nor withdraw the job, which may still run.",
-            "Submit the same job with the same id at the same node, which is safe.",
+            "A strict submission could neither confirm nor withdraw the job, which may still run. "
+            "Or a request to a service with guardians went unanswered, and may still take effect.",
+            "Submit the same job with the same id at the same node, which is safe. Repeat a "
+            "service's request with the same id.",
         ),
         "not-durable": (
             "A strict submission repeats a running job that too few guardians hold.",
@@ -105,8 +107,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "No action is needed.",
         ),
         "other-operator": (
-            "The job or model was submitted at a node of another operator, so this node may not "
-            "cancel, retry, remove or stop it.",
+            "The job, service or model was started at a node of another operator, so this node may "
+            "not cancel, retry, remove or stop it.",
             "Ask that operator to do so at one of its nodes.",
         ),
         "not-leading": (
@@ -129,8 +131,9 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Repeat the request on the node that the message names.",
         ),
         "no-quorum": (
-            "Too few workers answered in a round of the training example.",
-            "Add nodes, or lower `--quorum`.",
+            "No majority of a service's guardians is in reach, so this attempt changed nothing. Or "
+            "too few workers answered in a round of the training example.",
+            "Try again later, or at another node. For training, add nodes or lower `--quorum`.",
         ),
         "no-receipts": (
             "The job ran in child jobs, whose hosts check receipts but do not pass them on.",
@@ -469,6 +472,18 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "services-full": (
             "The daemon has its maximum number of services or models.",
             "Stop one of them.",
+        ),
+        "ambiguous-service": (
+            "Several running services with guardians have this name.",
+            "Give one of the identities in the message.",
+        ),
+        "request-exists": (
+            "A service has had a request with this id and another text.",
+            "Choose a new id.",
+        ),
+        "too-few-guardians": (
+            "Too few known nodes can guard the service.",
+            "Start or upgrade more daemons, or ask for fewer guardians.",
         ),
         "unknown-service": (
             "This daemon has no such service.",

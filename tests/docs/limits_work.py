@@ -167,6 +167,18 @@ JOBS = (
         "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
     ),
     Limit(
+        "characters in the id of a request to a service",
+        "protocols:REQUEST_ID_MAX",
+        "",
+        "bad-request",
+    ),
+    Limit(
+        "seconds of waiting for a service with guardians",
+        "meshd.node.requests:CALL_WAIT_S_MAX",
+        "",
+        "bad-request",
+    ),
+    Limit(
         "files that one process of a command has open",
         "meshd.host.workers:FILES_MAX",
         "",

@@ -31,13 +31,14 @@ from protocols import certificate as certificates
 from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
-from protocols.codecs import HEALTH, RECOVERY
+from protocols.codecs import HEALTH, RECOVERY, SERVICE_CALLS
 from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.health import HealthNotice
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
 from protocols.recovery import RecoveryMessage
+from protocols.service import ServiceMessage
 from protocols.tag import mark_of, tag_of
 from protocols.types import NodeId
 from tests.docs.markdown_tables import constant
@@ -58,6 +59,7 @@ CODECS = (
     protocols.RENEWAL,
     HEALTH,
     RECOVERY,
+    SERVICE_CALLS,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -96,6 +98,7 @@ def kinds() -> dict[str, Any]:
             renewal.RenewalMessage,
             files.FileMessage,
             RecoveryMessage,
+            ServiceMessage,
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )

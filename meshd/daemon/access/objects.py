@@ -11,6 +11,7 @@ from meshd.daemon.access.rules import Subject
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.context import DaemonContext
 from meshd.node.requests.job_lookup import find_job, find_results, user_of_job
+from meshd.node.requests.services import may_have_guardians
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.states import JobStatus
@@ -42,6 +43,9 @@ def named_object(context: DaemonContext, subject: Subject, name: str) -> OwnedOb
         name = next(iter(matching_models(name, owners.inventories["model"]())), name)
     elif subject == "service" and not owners.exists(subject, name) and owners.exists("model", name):
         subject = "model"  # Models are listed as services too.
+    elif subject == "service" and may_have_guardians(context, name):
+        # Only its guardians know whose it is, so the node's request makes this check.
+        return OwnedObject(f"the service {name}", current_principal.get().user)
     if not owners.exists(subject, name):
         raise NotFound(_UNKNOWN[subject], f"you have no {subject} {name!r} at this daemon")
     return OwnedObject(f"the {subject} {name}", owners.user_of(subject, name))
@@ -58,6 +62,10 @@ def replaced_objects(
     elif work.name:
         # Models and services share their names.
         for kind in (subject, "service") if subject == "model" else (subject,):
+            if kind == "service" and context.owners.exists(kind, work.name):
+                yield OwnedObject(
+                    f"the service {work.name}", context.owners.user_of(kind, work.name)
+                )
             with suppress(NotFound):
                 yield named_object(context, kind, work.name)
 

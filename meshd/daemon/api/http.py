@@ -66,6 +66,7 @@ _STATUS: dict[str, int] = {
     "not-stored": 504,
     "withdrawn": 503,
     "not-durable": 503,
+    "no-quorum": 503,
     "outcome-unknown": 504,
 }
 """HTTP status for the error codes that do not use the default status of their exception class."""

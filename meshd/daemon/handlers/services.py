@@ -9,7 +9,7 @@ import secrets
 
 import msgspec
 import trio
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from meshd.core import Note
 from meshd.core.answers import RequestResult
@@ -18,6 +18,7 @@ from meshd.core.operator_requests import (
     StartService,
     StopService,
 )
+from meshd.core.service_calls import CallService, ServiceReported
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.access.owners import Holding
 from meshd.daemon.access.work import RequestedWork
@@ -37,14 +38,16 @@ from meshd.daemon.handlers.job_admission import (
     read_spec,
     reclaim_blobs,
 )
-from meshd.node.requests.services import diagnosis, failure_advice, find_service
+from meshd.node.requests.job_ownership import check_own
+from meshd.node.requests.service_search import address_of, freshness
+from meshd.node.requests.services import find_service, local_status, may_have_guardians
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.services import Service, Tenure
-from protocols.errors import MeshError
+from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
+from meshd.scheduler.jobs.service_status import describe_failure
+from meshd.scheduler.jobs.services import Service
+from protocols.errors import InputError, MeshError
+from protocols.service import HEAD_BYTES_MAX, ReportedTenure, ServiceStatus
 from protocols.types import MILLISECOND, SECOND, Cid
-
-SHOWN_BYTES = 1_000
-"""Maximum number of bytes of a service's state that responses include as text."""
 
 
 class ServicesApi:
@@ -54,28 +57,37 @@ class ServicesApi:
         self._applications = applications
         self._context = context
         self._driver = context.driver
-        self._names = context.names
 
     def all(self) -> list[ServiceSummary]:
-        """List the services and served models that were started on this daemon, sorted by name."""
-        rows = [self._summary(service) for service in self._services().values()]
-        rows += map(_summary_of, self._controlled_models().values())
+        """List the services and models that this daemon has started or guards, sorted by name."""
+        details = [self._local_detail(service) for service in self._services().values()]
+        details += (self._detail(each, self._head(each.state)) for each in self._guarded())
+        rows = map(_summary_of, (*details, *self._controlled_models().values()))
         return sorted((row for row in rows if is_visible(row.user)), key=lambda row: row.service)
 
     def inventory(self) -> dict[str, Holding]:
-        return {name: Holding(not each.row.stopped) for name, each in self._services().items()}
+        """Return the services that were started on this daemon, by name."""
+        context = self._context
+        states = [(not each.row.stopped, name) for name, each in self._services().items()]
+        for group in context.node.guarded.view():
+            if group.definition.origin == context.me:
+                states.append((not group.is_stopped, group.definition.name))
+        return {name: Holding(is_running) for is_running, name in sorted(states)}
 
     def work(self, request: StartServiceRequest) -> RequestedWork:
         """Describe the work that `start` would start."""
         return RequestedWork.from_spec(request.service, read_spec(self._context, request.spec))
 
     def get(self, service: str) -> ServiceDetail:
-        """Return a service's summary and the history of the nodes that have run it."""
+        """Return the status of a model or a service that this daemon alone manages."""
         if (model := self._controlled_models().get(service)) is not None:
             return model
-        known = find_service(self._context, service)
-        tenures = [self._tenure(tenure) for tenure in known.tenures]
-        return ServiceDetail(**asdict(self._summary(known)), tenures=tenures)
+        return self._local_detail(find_service(self._context, service))
+
+    async def show(self, service: str) -> ServiceDetail:
+        """Return a service's summary and the history of the nodes that have run it."""
+        report = await self._call_guardians(CallService(service, "show"))
+        return self._reported_detail(report) if report else self.get(service)
 
     async def start(self, request: StartServiceRequest) -> ServiceDetail:
         """Start a service, which runs one turn of its program every `every_s` seconds.
@@ -90,10 +102,16 @@ class ServicesApi:
         spec = parse_spec(context, request.spec)
         is_model = name in self._controlled_models()
         body = StartService(
-            name, msgspec.msgpack.encode(spec), request.every_s, names_model=is_model
+            name,
+            msgspec.msgpack.encode(spec),
+            request.every_s,
+            names_model=is_model,
+            guardians=request.guardians,
         )
         reclaim_blobs(context, spec.cids)
         result = await context.ask(body, RequestResult, context.facts_for(spec.cids))
+        if isinstance(result, ServiceReported):
+            return self._reported_detail(result)
         return replace(self.get(name), warnings=list(result.warnings))
 
     async def ask(self, service: str, request: AskServiceRequest) -> ServiceAnswer:
@@ -101,13 +119,23 @@ class ServicesApi:
 
         Raises:
             MeshError: "not-running" if the service was stopped, the error code of its turns if they
-                fail, or "time-out". After a timeout the request may still be processed.
+                fail, or "time-out". After a timeout the request may still be processed. With
+                guardians, that is "outcome-unknown", and "no-quorum" means that it will not be.
         """
         if service in self._controlled_models():
             raise MeshError(
                 "wrong-kind", f"{service} is a model; ask it: meshd model infer {service}"
             )
         number = secrets.token_hex(8)
+        key = number if request.id is None else request.id
+        call = CallService(service, "ask", key, request.text, request.wait_s)
+        if report := await self._call_guardians(call):
+            name = report.status.name
+            return ServiceAnswer(name, report.turn, report.state or "", _text(report.head))
+        if request.id is not None:
+            name = find_service(self._context, service).name
+            message = f"{name} has no guardians, so it cannot recognise a repeated request"
+            raise InputError("bad-request", f"{message}; omit the id, or run it with --guardians 3")
 
         def concerned(notification: Notification) -> bool:
             return isinstance(notification, Note) and notification.fields.get("request") == number
@@ -125,23 +153,43 @@ class ServicesApi:
         for application in self._applications.all if service in self._controlled_models() else ():
             if (stopped := await application.stop_service(service)) is not None:
                 return stopped
+        if report := await self._call_guardians(CallService(service, "stop")):
+            return self._reported_detail(report)
         await self._context.ask(StopService(service), RequestResult)
         return self.get(service)
+
+    async def _call_guardians(self, call: CallService) -> ServiceReported | None:
+        """Make a call, or return None if its address means no service with guardians."""
+        context = self._context
+        name = call.address
+        if name in self._controlled_models() or not may_have_guardians(context, name):
+            return None
+        stopped = self._services().get(name)
+        try:
+            report = await context.ask(call, ServiceReported)
+        except MeshError as error:
+            if stopped is None or error.code not in ("unknown-service", OTHER_OPERATOR):
+                raise
+        else:
+            is_older = stopped and report.status.begun_at < stopped.row.begun_at
+            if not (call.verb == "show" and report.status.is_stopped and is_older):
+                return report
+        check_own(context, name, context.owners.user_of("service", name), "service")
+        return None
 
     def _answer(self, service: Service, note: Note) -> ServiceAnswer:
         """Return the state of the turn that a note reports, or raise the code of its failure."""
         if note.code == "request-failed":
             code = str(note.fields["code"])
-            advice = failure_advice(service, code)
-            raise MeshError(code, f"{service.name} failed on this request ({code}){advice}")
+            raise MeshError(code, describe_failure(service.name, service.row.spec, code))
         state = service.row.state
         turn = note.fields["turn"]
         assert state is not None and isinstance(turn, int)
-        return ServiceAnswer(service=service.name, turn=turn, state=state, text=self._text(state))
+        return ServiceAnswer(service.name, turn, state, _text(self._head(state)))
 
     def _timeout_error(self, service: str, wait_s: float) -> MeshError:
         """Build the timeout error for an unanswered request, with the reason if one is known."""
-        why = diagnosis(self._context, find_service(self._context, service))
+        why = self.get(service).message
         message = (
             f"{service} did not answer within {wait_s:g} s (the request may still be processed)"
         )
@@ -149,6 +197,12 @@ class ServicesApi:
 
     def _services(self) -> dict[str, Service]:
         return {service.name: service for service in self._context.node.services.view()}
+
+    def _guarded(self) -> list[ServiceStatus]:
+        """Return the latest status of each service with guardians that is known without asking."""
+        calls = self._context.node.service_calls
+        own = (calls.status(group, self._context.clock.now()) for group in calls.listed())
+        return [max(each, calls.seen.get(each.group, each), key=freshness) for each in own]
 
     def _controlled_models(self) -> dict[str, ServiceDetail]:
         """Return the models that this daemon controls and the caller may see, by name."""
@@ -161,55 +215,71 @@ class ServicesApi:
 
     # --- answers --------------------------------------------------------------------------------
 
-    def _summary(self, service: Service) -> ServiceSummary:
-        row = service.row
-        name_of = self._names.name_of
-        region = row.spec.placement.region
-        standby = service.standby
+    def _local_detail(self, service: Service) -> ServiceDetail:
         user = self._context.owners.user_of("service", service.name)
-        return ServiceSummary(
-            service=service.name,
-            status="stopped" if row.stopped else "running",
-            kind=row.spec.kind,
-            region=None if region is None else msgspec.to_builtins(region),
-            every_s=row.every_ns / SECOND,
-            begun_at=format_time(row.begun_at),
-            turns=row.turn,
-            state=row.state,
-            text=self._text(row.state),
-            node=row.node,
-            node_name=None if row.node is None else name_of(row.node),
-            next=None if standby is None else standby.node,
-            next_name=None if standby is None else name_of(standby.node),
-            hand_overs=len(service.gaps_ns),
-            gap_ms_max=max(service.gaps_ns, default=0) / MILLISECOND,
-            code=row.reason or service.code,
-            message=diagnosis(self._context, service),
-            user=user,
-            user_name=self._context.owners.name_of(user),
+        status = replace(local_status(self._context, service), user=user)
+        return self._detail(status, self._head(status.state))
+
+    def _reported_detail(self, report: ServiceReported) -> ServiceDetail:
+        return replace(self._detail(report.status, report.head), warnings=list(report.warnings))
+
+    def _detail(self, status: ServiceStatus, head: bytes | None) -> ServiceDetail:
+        context = self._context
+        gaps_ns = [tenure.gap_ns for tenure in status.tenures if tenure.why != "begun"]
+        age_ns = max(0, context.clock.now() - status.stored_at)
+        return ServiceDetail(
+            service=status.name,
+            status="stopped" if status.is_stopped else "running",
+            kind=status.kind,
+            region=None if status.region is None else msgspec.to_builtins(status.region),
+            every_s=status.every_ns / SECOND,
+            begun_at=format_time(status.begun_at),
+            turns=status.turn,
+            state=status.state,
+            text=_text(head),
+            node=status.host.node if status.host else None,
+            node_name=status.host.name if status.host else None,
+            next=status.successor.node if status.successor else None,
+            next_name=status.successor.name if status.successor else None,
+            hand_overs=len(gaps_ns),
+            gap_ms_max=max(gaps_ns, default=0) / MILLISECOND,
+            code=status.code,
+            message=status.message,
+            user=status.user,
+            user_name=context.owners.name_of(status.user),
+            address=address_of(context, status) if status.guardians else None,
+            guardians=[guardian.name for guardian in status.guardians],
+            leader_name=status.leader.name if status.leader else None,
+            state_age_s=age_ns / SECOND if status.stored_at else None,
+            is_current=status.is_current,
+            tenures=[_tenure(tenure) for tenure in status.tenures],
         )
 
-    def _tenure(self, tenure: Tenure) -> ServiceTenure:
-        return ServiceTenure(
-            node=tenure.node,
-            node_name=self._names.name_of(tenure.node),
-            begin=format_time(tenure.begin),
-            finish=format_time(tenure.finish) if tenure.finish else None,
-            turns=tenure.turns,
-            gap_ms=tenure.gap_ns / MILLISECOND,
-            why=tenure.why,
-        )
-
-    def _text(self, state: Cid | None) -> str | None:
-        """Return the first `SHOWN_BYTES` of a state blob as text; None if missing or not UTF-8."""
+    def _head(self, state: Cid | None) -> bytes | None:
+        """Return the first bytes of a state, or None if its blob is not stored here."""
         size = None if state is None else self._context.blobs.size(state)
         if state is None or size is None:
             return None
-        data = self._context.blobs.read(state, 0, min(size, SHOWN_BYTES))
-        try:
-            return None if data is None else data.decode("utf-8")
-        except UnicodeDecodeError:
-            return None
+        return self._context.blobs.read(state, 0, min(size, HEAD_BYTES_MAX))
+
+
+def _tenure(tenure: ReportedTenure) -> ServiceTenure:
+    return ServiceTenure(
+        node=tenure.host.node,
+        node_name=tenure.host.name,
+        begin=format_time(tenure.begin),
+        finish=format_time(tenure.finish) if tenure.finish else None,
+        turns=tenure.turns,
+        gap_ms=tenure.gap_ns / MILLISECOND,
+        why=tenure.why,
+    )
+
+
+def _text(head: bytes | None) -> str | None:
+    try:
+        return None if head is None else head.decode("utf-8")
+    except UnicodeDecodeError:
+        return None
 
 
 def _summary_of(detail: ServiceDetail) -> ServiceSummary:

@@ -16,6 +16,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import Membership
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.guarded.calls import ServiceCalls
 from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.predecessors import Predecessors
@@ -66,6 +67,7 @@ class AskedNode(Protocol):
     scheduler: Scheduler
     services: Services
     guarded: GuardedServices
+    service_calls: ServiceCalls
     standing: StandingOrigin
     standing_member: StandingMember
     publications: Publications

@@ -27,8 +27,8 @@ def describe_requester(context: RequestContext, by: Requester) -> str:
     return f"{who} at {context.names.name_of(by.node)}"
 
 
-def check_own(context: RequestContext, name: str, user: str | None) -> None:
-    """Refuse to change another user's job, which may have taken an id since the guard saw it."""
+def check_own(context: RequestContext, name: str, user: str | None, noun: str = "job") -> None:
+    """Refuse another user's work, which is remote or has taken its id since the guard looked."""
     if not context.caller.sees(user):
-        message = f"the capability does not allow this: the job {name} is not yours"
+        message = f"the capability does not allow this: the {noun} {name} is not yours"
         raise MeshError("capability-refused", message)

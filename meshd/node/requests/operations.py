@@ -19,7 +19,8 @@ from meshd.core.operator_requests import (
     StopService,
     StopStanding,
 )
-from meshd.node.requests import drains, outages, services, standing
+from meshd.core.service_calls import CallService
+from meshd.node.requests import drains, outages, service_calls, services, standing
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure
 
@@ -31,9 +32,10 @@ PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]
     StartService: services.start,
     AskService: services.ask,
     StopService: services.stop,
+    CallService: service_calls.call_service,
     PlanOutage: outages.plan,
     CancelOutages: outages.cancel,
     StartDrain: drains.start,
     EndDrain: drains.end,
 }
-"""The procedure for each type of `OperatorRequest`."""
+"""The procedure for each type of `OperatorRequest`, and for `CallService`."""

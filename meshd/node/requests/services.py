@@ -10,6 +10,7 @@ import msgspec
 from meshd.core import ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.core.answers import RequestResult
 from meshd.core.operator_requests import AskService, StartService, StartStanding, StopService
+from meshd.core.service_calls import ServiceReported
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import (
     admit,
@@ -17,16 +18,29 @@ from meshd.node.requests.job_admission import (
     decode_spec,
     retirement_warnings,
 )
-from meshd.node.requests.procedure import Procedure
-from meshd.orbits.sky.timescale import format_time
+from meshd.node.requests.job_ownership import check_own
+from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.service_search import (
+    ServiceSearch,
+    address_of,
+    advertisers_of,
+    is_lattice,
+    is_live,
+)
+from meshd.scheduler.jobs.guarded.group import ServiceGroup
 from meshd.scheduler.jobs.guarded.record import turn_fault
+from meshd.scheduler.jobs.service_status import status_of
 from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
+from protocols.service import ServiceStatus
 from protocols.types import SECOND
 
 EVERY_MIN_S = 0.1
 """Minimum interval between the turns (periodic runs) of a service."""
+
+FORMATION_S = 10.0
+"""Time for which the start of a service waits for its guardians, before it warns."""
 
 _CENTURY_S = 36_525 * 86_400
 """Longest interval between the turns of a service, so that their times fit in 64 bits."""
@@ -46,22 +60,27 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         raise InputError("bad-service", fault)
     spec = admit(context, spec)
     warnings += check_node_sizes(context, spec)
-    is_running = any(each.name == name and not each.row.stopped for each in services.view())
-    if is_running or request.names_model:
-        message = f"{name} is already running; stop it with: meshd service stop {name}"
-        raise MeshError("service-exists", message)
+    has_guardians = request.guardians not in (msgspec.UNSET, 0, 1)
+    if has_guardians or context.node.guarded.named(name):
+        warnings += yield from _check_namesakes(context, name)
+    if _runs_here(context, name) or request.names_model:
+        raise _name_in_use(name)
     if not services.has_room_for(name):
         message = f"this daemon runs {SERVICES_MAX} services already"
         raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
     every_ns = round(request.every_s * SECOND)
     user = context.caller.user or msgspec.UNSET
     wanted = ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user)
-    if request.guardians and request.guardians != 1:
+    if has_guardians:
         wanted = replace(wanted, guardians=request.guardians)
         context.node.guarded.check_start(wanted, context.clock.now())
     else:
         warnings += retirement_warnings(context, "the service ends with it", None)
+    earlier = context.node.guarded.named(name)
     yield wanted
+    for group in context.node.guarded.named(name):
+        if group not in earlier:
+            return (yield from _await_guardians(context, group, warnings))
     return RequestResult(warnings=tuple(warnings))
 
 
@@ -72,7 +91,8 @@ def ask(context: RequestContext, request: AskService) -> Procedure[RequestResult
     if service.row.stopped:
         raise MeshError("not-running", f"{name} was stopped")
     if service.failures > 1:  # a single failure may be the fault of the node that ran the turn
-        raise MeshError(service.code, f"{name} does not answer: {diagnosis(context, service)}")
+        why = local_status(context, service).message
+        raise MeshError(service.code, f"{name} does not answer: {why}")
     if len(service.requests) >= REQUESTS_MAX:
         raise MeshError("request-refused", f"{name} has too many requests already")
     yield ServiceRequested(name, request.id, request.text)
@@ -99,43 +119,79 @@ def find_service(context: RequestContext, name: str) -> Service:
     """Return the service with a name, or raise "unknown-service"."""
     services = {service.name: service for service in context.node.services.view()}
     if name not in services:
-        visible = (each.name for each in services.values() if context.caller.sees(each.row.user))
-        known = ", ".join(sorted(visible)) or "none"
-        message = f"this daemon has no service {name!r}; its services: {known}"
-        raise NotFound("unknown-service", message)
+        raise unknown_service(context, name)
     return services[name]
 
 
-def diagnosis(context: RequestContext, service: Service) -> str:
-    """Explain why a service is failing, stalled or cancelled, or else return ""."""
-    row = service.row
-    now = context.clock.now()
-    if row.stopped:
-        return "it was cancelled, because this node was revoked" if row.reason else ""
-    if service.code:
-        return f"its last turn failed ({service.code}){failure_advice(service, service.code)}"
-    if row.job is not None or service.due_at > now:
-        return ""
-    if service.place is None or not context.node.router.geometry.has_orbits:
-        return "no node is available to run its next turn"
-    passes = context.node.services.passes(service, now)
-    if passes.stays(now):
-        return "no node over its region is available to run its next turn"
-    if (rise := passes.next_to_rise(now, ())) is None:
-        return "no node known here is over its region, or comes there soon"
-    at, node = rise
-    return f"no node is over its region; {context.names.name_of(node)} comes at {format_time(at)}"
+def unknown_service(context: RequestContext, name: str) -> NotFound:
+    """Return the error for an unknown name, which lists the services that the caller may see."""
+    node = context.node
+    owned = [(each.name, each.row.user) for each in node.services.view()]
+    owned += ((each.definition.name, each.definition.user) for each in node.guarded.view())
+    known = ", ".join(sorted({each for each, user in owned if context.caller.sees(user)}))
+    message = f"this daemon has no service {name!r}; its services: {known or 'none'}"
+    if is_lattice(context):
+        message += "; for a far one with guardians, give the address that `service run` printed"
+    return NotFound("unknown-service", message)
 
 
-def failure_advice(service: Service, code: str) -> str:
-    """Return the explanation that follows the error code of a failed turn, or "" if it has none."""
-    if code != "wall-limit":
-        return ""
-    return (
-        "; a service's program must exit after each turn, and this one still ran after "
-        f"{service.row.spec.limits.wall_s:g} s. Print the new state and exit, or run a program "
-        "that keeps running with meshd job run"
-    )
+def may_have_guardians(context: RequestContext, name: str) -> bool:
+    """Return whether a name or address may mean a service with guardians, without asking them."""
+    node = context.node
+    if _runs_here(context, name):
+        return False
+    is_seen = any(status.name == name for status in node.service_calls.seen.values())
+    return bool("@" in name or is_seen or node.guarded.named(name) or advertisers_of(context, name))
+
+
+def local_status(context: RequestContext, service: Service) -> ServiceStatus:
+    """Return the status of a service that this node manages without guardians."""
+    node = context.node
+    return status_of(service, node.router, node.services.passes, context.clock.now())
+
+
+def _runs_here(context: RequestContext, name: str) -> bool:
+    return any(each.name == name and not each.row.stopped for each in context.node.services.view())
+
+
+def _name_in_use(name: str) -> MeshError:
+    advice = f"choose another name, or stop it with: meshd service stop {name}"
+    return MeshError("service-exists", f"{name} is already running; {advice}")
+
+
+def _check_namesakes(context: RequestContext, name: str) -> Procedure[list[str]]:
+    """Refuse the name of a service with guardians that runs or is another user's, or warn."""
+    search = ServiceSearch(context, name)
+    yield from search.survey()
+    found = {status.group: status for _, status in search.found()}
+    for status in found.values():
+        check_own(context, name, status.user, "service")
+    silent = search.names_of(search.silent())
+    may_run = any(is_live(each) or (silent and not each.is_stopped) for each in found.values())
+    unsought = (group for group in context.node.guarded.named(name) if group.id not in found)
+    if may_run or any(group.is_active for group in unsought):
+        raise _name_in_use(name)
+    return search.warnings()
+
+
+def _await_guardians(
+    context: RequestContext, group: ServiceGroup, warnings: list[str]
+) -> Procedure[ServiceReported]:
+    """Wait until a new service no longer needs this node, or warn that it still does."""
+    definition = group.definition
+    must_leave = definition.in_orbit and context.node.router.directory.satellite(context.me) is None
+    yield WaitUntil(lambda: group.is_formed and not (must_leave and group.is_guardian), FORMATION_S)
+    if not group.is_formed:
+        warnings.append(
+            f"{definition.name} has not found its {definition.guardians} guardians yet; until it "
+            "has, it takes no turn and is lost with this node"
+        )
+    search = ServiceSearch(context, group.id)
+    yield from search.survey()
+    own = context.node.service_calls.status(group, context.clock.now())
+    status = next((status for _, status in search.found()), own)
+    address = address_of(context, status)
+    return ServiceReported(status, address, status.turn, status.state, warnings=tuple(warnings))
 
 
 def _fault(request: StartService, spec: JobSpec) -> str:

@@ -14,6 +14,7 @@ from meshd.core.wait_status import ShardWait, WaitStatus
 from meshd.daemon.api.schema import FollowRequest, JsonObject, Request
 from protocols.bounds import (
     BLOB_BYTES_MAX,
+    GUARDIANS_MAX,
     PUSHED_BYTES_MAX,
     TEXT_MAX,
     WARNING_CHARS_MAX,
@@ -660,6 +661,8 @@ class StartServiceRequest(Request, frozen=True):
     """Specification of one turn, as a job with a single shard and no input or stages."""
     every_s: float = 10.0
     """Interval between turns; at least 0.1 seconds."""
+    guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] = 1
+    """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone."""
 
 
 class ServiceSummary(msgspec.Struct):
@@ -707,6 +710,16 @@ class ServiceSummary(msgspec.Struct):
     """Id of the user who started it with a token; null for the daemon's owner."""
     user_name: str | None
     """The name that the user's token carries; null if it has none."""
+    address: str | None = None
+    """Text by which any daemon finds the service; null if it has no guardians."""
+    guardians: list[str] = []
+    """Names of the nodes that replicate the state; empty if it has no guardians."""
+    leader_name: str | None = None
+    """Name of the leading guardian; null unless it has answered and has a majority."""
+    state_age_s: float | None = None
+    """Time since the state was produced; null if there is none, or if that is unknown."""
+    is_current: bool = True
+    """Whether the node that decides the state has reported it. Otherwise there may be a newer."""
 
 
 class ServiceTenure(msgspec.Struct):
@@ -725,18 +738,21 @@ class ServiceTenure(msgspec.Struct):
     gap_ms: float
     """Time for which a turn was overdue before this node took over."""
     why: str
-    """Reason for the takeover: `begun`, `restarted` (the daemon), `left` (the previous node left
-    the region), `silent` (it stopped responding), or the error code of a lost turn.
+    """Reason for the takeover: `begun`, `restarted` (the daemon), `elected` (a new leader),
+    `left` (the previous node left the region), `silent` (it stopped responding), or the error code
+    of a lost turn.
     """
 
 
-class ServiceDetail(ServiceSummary):
+class ServiceDetail(ServiceSummary, kw_only=True):
     """The status of a service, including the history of the nodes that hosted it."""
 
     tenures: list[ServiceTenure]
-    """The periods on each node since the daemon started, oldest first; empty for a served model."""
+    """The periods on each node since the daemon started or the leader was elected, oldest first;
+    empty for a served model.
+    """
     warnings: list[str] = []
-    """Warnings for the user. Only the answer to the start has any."""
+    """Warnings for the user."""
 
 
 class AskServiceRequest(Request, frozen=True):
@@ -746,6 +762,10 @@ class AskServiceRequest(Request, frozen=True):
     """The request, which is passed to the program as its last argument."""
     wait_s: float = 30.0
     """Maximum time to wait for the turn. A request that times out may still be processed later."""
+    id: str | None = None
+    """Idempotency key for a service with guardians: 1 to 64 ASCII characters without spaces. A
+    repeated request gets the first one's answer, at any daemon. It is random by default.
+    """
 
 
 class ServiceAnswer(msgspec.Struct):
@@ -758,4 +778,4 @@ class ServiceAnswer(msgspec.Struct):
     state: str
     """Content id of the resulting state."""
     text: str | None
-    """The first 1,000 bytes of the state, if they are valid UTF-8; otherwise null."""
+    """The first 1,000 bytes of the state; null if they are not UTF-8, or no longer stored."""

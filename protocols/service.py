@@ -1,0 +1,129 @@
+"""The messages with which any node finds, shows, asks and stops a service that has guardians."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from protocols.bounds import (
+    GUARDIANS_MAX,
+    SITE_MAX,
+    Cid_,
+    Code,
+    Count,
+    Job_,
+    Name,
+    Nanoseconds,
+    Node_,
+    Text,
+)
+from protocols.jobspec import RegionSpec
+
+SERVICE_CALL_PORT = "service.call"
+"""The packet port of these messages."""
+
+HEAD_BYTES_MAX = 1_000
+"""Maximum number of bytes of a service's state that an answer includes."""
+
+NAMESAKES_MAX = 4
+"""Maximum number of services of one name in a reply."""
+
+REPORTED_TENURES_MAX = 256
+"""Maximum number of tenures in a service's status."""
+
+REQUEST_ID_MAX = 64
+"""Maximum length of the id of a request to a service, in characters."""
+
+
+class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-call"):
+    """A remote procedure call about a service, which is safe to retransmit."""
+
+    number: Nanoseconds
+    """A number that the caller has given to no other call."""
+    verb: Literal["find", "show", "ask", "stop"]
+    service: Job_
+    """The service's identity. For "find", it may also be its name."""
+    request: Annotated[str, Meta(max_length=REQUEST_ID_MAX)] = ""
+    text: Text = ""
+    since_turn: Count = 0
+    """A turn that was committed before the request was first sent."""
+
+
+class NamedNode(msgspec.Struct, frozen=True, array_like=True):
+    """A node with the name and site that a far caller in a lattice could not look up."""
+
+    node: Node_
+    name: Name
+    site: Annotated[int, Meta(ge=0, le=SITE_MAX)] | None
+
+
+class ReportedTenure(msgspec.Struct, frozen=True, array_like=True):
+    """A period in which one node ran consecutive turns of a service."""
+
+    host: NamedNode
+    begin: Nanoseconds
+    finish: Nanoseconds
+    turns: Count
+    gap_ns: Nanoseconds
+    why: Code
+
+
+class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
+    """The committed state of a service and its health, as far as one node knows them."""
+
+    group: Job_
+    """The service's identity, or its name if it has no guardians."""
+    role: Literal["leader", "guardian", "observer"]
+    """The part of the reporting node. A leader without a majority reports as a guardian."""
+    kind: Code
+    region: RegionSpec | None
+    every_ns: Nanoseconds
+    begun_at: Nanoseconds
+    user: Name | None
+    is_stopped: bool
+    turn: Count
+    state: Cid_ | None
+    stored_at: Nanoseconds = 0
+    """The time of the state, or 0 if it is unknown."""
+    guardians: Annotated[tuple[NamedNode, ...], Meta(max_length=GUARDIANS_MAX)] = ()
+    """The guardians, with the leader first if one is known."""
+    host: NamedNode | None = None
+    successor: NamedNode | None = None
+    code: Code = ""
+    message: Text = ""
+    tenures: Annotated[tuple[ReportedTenure, ...], Meta(max_length=REPORTED_TENURES_MAX)] = ()
+
+    @property
+    def name(self) -> str:
+        return self.group.partition("@")[0]
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the status is a serving leader's, or is a guardian's and can change no more."""
+        return self.role == "leader" or (self.is_stopped and self.role == "guardian")
+
+    @property
+    def leader(self) -> NamedNode | None:
+        return self.guardians[0] if self.role == "leader" and self.guardians else None
+
+
+class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-reply"):
+    """The answer to the `ServiceCall` with the same number."""
+
+    number: Nanoseconds
+    code: Code = ""
+    """The error code, or "" for a success."""
+    message: Text = ""
+    is_final: bool = True
+    """Whether the answer also holds for every other copy of the call."""
+    services: Annotated[tuple[ServiceStatus, ...], Meta(max_length=NAMESAKES_MAX)] = ()
+    turn: Count = 0
+    state: Cid_ | None = None
+    head: Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)] | None = None
+    """The first bytes of `state`, or None if the sender does not have them."""
+
+
+ServiceMessage: TypeAlias = ServiceCall | ServiceReply
+"""Any message on the port `SERVICE_CALL_PORT`."""
