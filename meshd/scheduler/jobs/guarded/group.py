@@ -120,6 +120,11 @@ class ServiceGroup:
             return str(read_reason(self.raft.rows[END_KEY]))
         return (self.pointer.end or "") if self.pointer else ""
 
+    @property
+    def is_led_here(self) -> bool:
+        """Whether this node leads the running service, and has committed a state in its term."""
+        return self.raft.has_committed_in_term and not self.is_stopped
+
     def has_quorum(self, now: Instant) -> bool:
         """Return whether a majority answers this leader, or this follower hears a leader."""
         return self.is_guardian and self.raft.hears_leader(now)
@@ -128,8 +133,7 @@ class ServiceGroup:
         at = self.raft.next_deadline()
         if at is not None and self.quiet_at is not None and at >= self.quiet_at:
             at = None
-        needs_look = self.raft.is_leader and not self.is_stopped
-        return earliest(at, self.fetch_at, self.membership.look_at if needs_look else None)
+        return earliest(at, self.fetch_at, self.membership.look_at if self.is_led_here else None)
 
     # --- the state ------------------------------------------------------------------------------
 

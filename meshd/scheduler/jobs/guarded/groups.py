@@ -219,7 +219,7 @@ class ServiceGroups:
             output = output.merge(raft.on_blobs_ready())
         if group.is_stopped:
             group.quiet_at = group.quiet_at or now + raft.pace.stretch(LAPSE_NS)
-        elif raft.is_leader:
+        elif group.is_led_here:
             find = partial(self.recruitment.candidates, group.definition, now=now)
             group.membership.wanted = group.definition.guardians
             output = output.merge(group.membership.update(raft, find, now))

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from itertools import islice
 
 from meshd.routing.router import Router
+from meshd.routing.tolerances import STEADY
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
 from meshd.scheduler.jobs.guarded.record import ServiceDefinition
 from meshd.scheduler.jobs.ownership import Ownership
@@ -51,6 +52,8 @@ class Recruitment:
         """
         router = self._router
         until = now + AHEAD_MAX_NS
+        if router.plan_end is not None:  # Beyond it, no node would seem to be in contact.
+            until = max(now, min(until, router.plan_end - STEADY.limit_ns))
         is_grounded = self.is_grounded(definition, self._me)
         ends_at = now if is_grounded else until
         able = [

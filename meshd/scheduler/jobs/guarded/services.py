@@ -258,7 +258,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         self.report_deadline()
         raft = group.raft
         is_kept = group.id in self._groups.by_id
-        leads = is_kept and raft.has_committed_in_term and not group.is_stopped
+        leads = is_kept and group.is_led_here
         roles = (leads, group.leader, group.guardians, group.is_guardian, group.is_formed)
         facts = (*roles, raft.register.committed, group.is_stopped, is_kept)
         if facts == group.reported:
