@@ -110,7 +110,8 @@ Radius = Annotated[
     float | None,
     typer.Option(
         "--radius-km",
-        help="Use only satellites within this distance of the place, in km. Default: any "
+        help="Use only satellites within this distance of the place, in km. A smaller radius "
+        "gives shorter round trips and more handovers. Default: any "
         "satellite in view of a city or point, and 1000 around an outline.",
     ),
 ]
@@ -189,6 +190,8 @@ def _fixed_places(over: list[str], speed_km_h: float) -> list[str]:
 
 def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[str, Any]:
     """Return the keys of a request that name its places, after reading their GeoJSON files."""
+    if radius_km is not None and not places:
+        print_warning("--radius-km has no effect without a place: add --region PLACE")
     radius_km = 1_000.0 if radius_km is None else radius_km
     read = [read_outline(place, radius_km, warn=print_warning) for place in places]
     outlines = {name: outline for name, outline in read if outline}

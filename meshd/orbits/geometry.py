@@ -281,6 +281,7 @@ class LatticeGeometry(Geometry):
         self.lattice = lattice
         self.names = lattice.sky.names
         self.kinds = lattice.sky.kinds
+        self._satellite_count = lattice.n_satellites
 
     def site_of(self, name: str) -> int | None:
         return _site_named(self.lattice, name)
@@ -290,6 +291,9 @@ class LatticeGeometry(Geometry):
 
     def suggested_names(self) -> Iterable[str]:
         return self.lattice.sky.suggested_names()
+
+    def is_satellite(self, site: int | None) -> bool:
+        return site is not None and site < self._satellite_count
 
     def plane_of(self, site: int | None) -> int | None:
         if site is None or self.lattice.is_station(site):

@@ -153,6 +153,8 @@ class LatticeRouter(Router):
         self.node_sites = self.directory.node_sites
         self.paths = PathCache(pace)
         self._snapshots: dict[Instant, _Snapshot] = {}
+        self._peeked: dict[Instant, _Snapshot] = {}
+        """The snapshots of `peek_delays_from`, which the handling of events never reads."""
         self._lookups = PeerLookups(me, pace)
         self._unknown_peers: frozenset[int] = frozenset()
         self._peers_change_at: Instant | None = None
@@ -196,6 +198,7 @@ class LatticeRouter(Router):
             self._light_times.pop(event.node, None)
         self._update_ready(now)
         self._snapshots = {}
+        self._peeked = {}
         if self._ready and (not before or len(self._ready) < before):
             self._lookups.hurry(now)
 
@@ -239,6 +242,7 @@ class LatticeRouter(Router):
 
     def _routes_changed(self) -> list[Effect]:
         self._snapshots = {}
+        self._peeked = {}
         return super()._routes_changed()
 
     # --- nodes and sites ------------------------------------------------------------------------
@@ -631,8 +635,12 @@ class LatticeRouter(Router):
         return delays
 
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
-        snapshots = dict(self._snapshots)
-        delays = NOWHERE if self.directory.is_gone(node) else self._delays(node, at)
+        snapshots = self._snapshots
+        tick = at - at % TREE_TICK_NS
+        if tick in snapshots and tick not in self._peeked:
+            self._peeked = {tick: snapshots[tick]._replace(delays={})}
+        self._snapshots = self._peeked
+        delays = self.delays_from(node, at)
         self._snapshots = snapshots
         return delays
 

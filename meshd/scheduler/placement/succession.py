@@ -16,6 +16,7 @@ import msgspec
 from meshd.orbits.contacts.coverage import Span
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.geometry import Geometry
+from meshd.routing.directory import LatticeDirectory
 from meshd.routing.router import Router
 from protocols.features import DRAINED
 from protocols.jobspec import RegionSpec
@@ -116,13 +117,48 @@ class PassFinder:
         """The contacts of each station that has been asked about."""
         self._contacts_of: tuple[Geometry, Span] | None = None
         """The geometry and the period for which those were computed."""
+        self._claimed: dict[Place, tuple[set[int], dict[int, Sequence[Span]]]] = {}
+        """The sites of a lattice that have been examined for each place, and their passes."""
+        self._claimed_in: Span | None = None
+        """The period for which they were examined."""
 
     def passes(self, place: Place, now: Instant) -> PlacePasses:
         """Return the current and the coming passes of the known satellites over a place."""
         directory = self._router.directory
-        known = (site for site in map(directory.satellite, directory.members) if site is not None)
-        passes = self._passes(place, self._window(now), known).items()
+        if isinstance(directory, LatticeDirectory) and place.region is not None:
+            passes = self._claimed_passes(place, directory, now).items()
+        else:  # The passes of a plan and the contacts of a station are complete.
+            passes = self.site_passes(place, (), now).items()
         return PlacePasses({n: spans for site, spans in passes if (n := directory.node_at(site))})
+
+    def _claimed_passes(
+        self, place: Place, directory: LatticeDirectory, now: Instant
+    ) -> SitePasses:
+        """Return the passes of a lattice's known sites, computing only those of the new ones.
+
+        A station knows a thousand satellites, and meets a few more every second.
+        """
+        if self._claimed_in != self._window(now):
+            self._claimed_in = self._window(now)
+            self._claimed = {}
+        examined, passes = self._claimed.setdefault(place, (set(), {}))
+        if new := directory.claimed.keys() - examined:
+            examined |= new
+            satellites = filter(directory.geometry.is_satellite, sorted(new))
+            passes.update(self.site_passes(place, satellites, now))
+        return passes
+
+    def site_passes(self, place: Place, sites: Iterable[int], now: Instant) -> SitePasses:
+        """Return the current and the coming passes of at least some satellites, known or not."""
+        return self._passes(place, self._window(now), sites)
+
+    def survey(self, place: Place, at: Instant) -> list[int]:
+        """Return the satellites that are over a place around `at`, or a sample of thousands."""
+        return list(self._passes(place, (at, at + AHEAD_NS), None))
+
+    def is_search_due(self, at: Instant, now: Instant) -> bool:
+        """Return whether it is time to look up the satellites for a handover at `at`."""
+        return at - now <= self._lead_ns
 
     def unknown_successors(
         self, place: Place, stays: Collection[Instant], count: int, at: Instant, now: Instant
@@ -136,10 +172,10 @@ class PassFinder:
             stays: The time at which each known node that could take over leaves the place.
             count: The number of satellites that are needed.
         """
-        if at - now > self._lead_ns:
+        if not self.is_search_due(at, now):
             return []
         until = min(sorted(stays)[-count:]) if len(stays) >= count else at
-        passes = self._passes(place, self._window(now), self._suggestions(place, at, now))
+        passes = self.site_passes(place, self._suggestions(place, at, now), now)
         ranked = sorted(
             (max(begin, at), -finish, site)
             for site, spans in passes.items()
@@ -154,7 +190,7 @@ class PassFinder:
 
         A site is likely to have a daemon if a packet has crossed it, or one of its peers.
         """
-        surveyed = list(self._passes(place, (at, at + AHEAD_NS), None))
+        surveyed = self.survey(place, at)
         stride = len(surveyed) // RANKED_MAX + 1
         yield from surveyed[now // SECOND % stride :: stride]  # Each search takes another sample.
         hinted = sorted(self._router.directory.hinted_sites())

@@ -27,6 +27,8 @@ class Hosts:
     the ship.
     """
 
+    reaches_all = False
+
     def __init__(self, replicas_max: int = 1, old: tuple[NodeId, ...] = ()) -> None:
         deployment = Deployment(SPEC, 0, replicas_max=replicas_max, avoids_old_nodes=bool(old))
         self.old_nodes = lambda: set(old)

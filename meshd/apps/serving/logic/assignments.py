@@ -4,7 +4,8 @@ There is one replica assignment for each stage of a language model, or for each 
 model. An assignment names the node that serves now (the holder), the node that will take over (the
 successor) and the time of the handover. It goes to the satellite that stays over the place longest,
 or to the nearest node if no satellite overhead is free. Handover is make-before-break: the holder
-keeps serving until its successor has loaded the model.
+keeps serving until its successor has loaded the model. With a radius, `proximity` narrows the
+choice to near satellites.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from meshd.apps.serving.logic.coverage import PlaceCoverage
 from meshd.base.waits import REAL_TIME, Pace
-from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay
+from meshd.scheduler.placement.succession import AHEAD_NS, PlacePasses
 from protocols.serve import ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 
@@ -115,6 +116,21 @@ class ReplicaAssigner:
                 self.assignments[index] = self._with_successor(assignment, allowed, now)
         return changes
 
+    def is_settled(self, passes: PlacePasses, now: Instant) -> bool:
+        """Return whether `advance` would choose no node, provided that all assigned ones may stay.
+
+        That is so while each holder is overhead, and its handover is far off or is planned.
+        """
+
+        def can_wait(each: ReplicaAssignment) -> bool:
+            left_ns = passes.leaves_at(each.holder, now) - now
+            if each.switch_at is None:
+                return left_ns > self.ahead_ns and not self._keeps_standbys
+            is_ahead = left_ns > 0 and each.switch_at > now and each.successor in passes.passes
+            return is_ahead and self._is_still_planned(each, passes, now)
+
+        return all(map(can_wait, self.assignments))
+
     def _spread(self, coverage: PlaceCoverage, index: int) -> PlaceCoverage:
         """Return the nodes that keep one assignment apart from the others, if they are spread."""
         others = self.assignments[:index] + self.assignments[index + 1 :]
@@ -147,8 +163,8 @@ class ReplicaAssigner:
             for each in self.assignments
             if each.holder and each.stage == assignment.stage
         }
-        new_holder = warm or longest_stay(coverage.stays(now), holders) or coverage.nearest(holders)
-        new_holder = new_holder or self._least_used(coverage, rivals)
+        new_holder = warm or coverage.choose(coverage.stays(now), holders, now)
+        new_holder = new_holder or coverage.nearest(holders) or self._least_used(coverage, rivals)
         return new_holder, "begun" if assignment.holder is None else "lost"
 
     def _with_successor(
@@ -175,7 +191,7 @@ class ReplicaAssigner:
         return replace(assignment, successor=standby, switch_at=None)
 
     def _is_still_planned(
-        self, assignment: ReplicaAssignment, coverage: PlaceCoverage, now: Instant
+        self, assignment: ReplicaAssignment, coverage: PlacePasses, now: Instant
     ) -> bool:
         """Return whether the handover planned for an assignment should still take place.
 
@@ -208,7 +224,7 @@ class ReplicaAssigner:
         early = coverage.stays(leaves_at - 2 * self._margin_ns)
         # Prefer satellites that rise early enough to have their link up by the handover.
         linked = {node: until for node, until in stays.items() if node in early}
-        node = longest_stay(linked, taken) or longest_stay(stays, taken)
+        node = coverage.choose(linked, taken, leaves_at) or coverage.choose(stays, taken, leaves_at)
         if node is not None and (span := coverage.pass_at(node, leaves_at)):
             return max(span[0], leaves_at - self._margin_ns, now), node
         rise = coverage.next_to_rise(leaves_at, taken)

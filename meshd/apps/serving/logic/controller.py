@@ -289,6 +289,8 @@ class ModelController:
         changes: list[Handover] = []
         for place, assigner in self._assigners.items():
             self._autoscale(place, assigner, now)
+            if self._is_settled(place, assigner, now):
+                continue
             for change in assigner.advance(self._coverage(place, now), self.is_loaded, now):
                 has_left = self._has_left(change.before, assigner.ahead_ns, now)
                 changes.append(change._replace(why="left") if has_left else change)
@@ -298,6 +300,25 @@ class ModelController:
         hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
         self._refusals = self._rules.explain(hosts, partial(self._rules.refusal, now=now))
         return outgoing + self._notify_clients(), changes
+
+    def _is_settled(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> bool:
+        """Return whether a place's assignments stay as they are, whatever its other candidates.
+
+        This spares a lattice the check of hundreds of candidates several times a second.
+        """
+        reader = self._coverage_reader
+        rules = self._rules
+        nodes = [n for each in assigner.assignments for n in (each.holder, each.successor) if n]
+        if not reader.reaches_all or rules.spread_groups(nodes):
+            return False
+        if self.deployment.avoids_old_nodes and not reader.old_nodes().isdisjoint(nodes):
+            return False
+        for node in nodes:
+            if node in self._excluded or not reader.is_able(node):
+                return False
+            if rules.refusal(node, now) or rules.is_unfit(node, now, assigner.ahead_ns):
+                return False
+        return assigner.is_settled(reader.finder.passes(place, now), now)
 
     def _has_left(self, node: NodeId | None, lead_ns: Duration, now: Instant) -> bool:
         """Return whether a former holder has given up its replica without having failed."""
@@ -334,8 +355,20 @@ class ModelController:
         """Return the sites to look up for the first of a place's holders that leaves."""
         coverage = self._coverage(place, now)
         at = min(coverage.leaves_at(node, now) for node in holders)
+        reader = self._coverage_reader
+        count = len(holders)
+        near: list[int] = []
+        if coverage.proximity is not None:
+            near = coverage.proximity.best_sites(count, at)
+            if reader.has_candidates(near, coverage, count):
+                # After a short stay's handover, the next successor is chosen at once.
+                for each in self._assigners[place].assignments:
+                    if each.switch_at is not None:
+                        later = coverage.leaves_at(each.successor, each.switch_at)
+                        near += coverage.proximity.best_sites(count, later)
+                return near
         stays = coverage.stays(at).values()
-        return self._coverage_reader.finder.unknown_successors(place, stays, len(holders), at, now)
+        return near + reader.finder.unknown_successors(place, stays, count, at, now)
 
     def _coverage(self, place: Place, now: Instant) -> PlaceCoverage:
         """Return the nodes that may serve a place.
@@ -365,7 +398,9 @@ class ModelController:
         if not (coverage := without({*avoided, *excluded}, only_fit=True)).delays:
             while not (coverage := without({*avoided, *excluded})).delays and excluded:
                 del excluded[0]
-        return PlaceCoverage(coverage.passes, coverage.delays, rules.spread_groups(coverage.delays))
+        groups = rules.spread_groups(coverage.delays)
+        proximity = self._coverage_reader.proximity(place, now)
+        return PlaceCoverage(coverage.passes, coverage.delays, groups, proximity)
 
     def _late_holders(self, place: Place, coverage: PlaceCoverage, now: Instant) -> list[NodeId]:
         """Return the holders that seem far or lost only because their pass is late."""

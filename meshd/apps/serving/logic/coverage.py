@@ -11,6 +11,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
+from meshd.apps.serving.logic.proximity import Proximity
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
 from meshd.routing.tolerances import NO_WAIT, TRANSFER
@@ -44,6 +45,16 @@ class PlaceCoverage(PlacePasses):
     """One-way delay from the place to every candidate node, ordered nearest first."""
     groups: Mapping[NodeId, object] = field(default_factory=dict)
     """The plane or operator of every candidate node if replicas are spread, otherwise empty."""
+    proximity: Proximity | None = None
+    """The preference for near satellites, if the place is a point with a radius."""
+
+    def choose(
+        self, stays: Mapping[NodeId, Instant], taken: Container[NodeId], at: Instant
+    ) -> NodeId | None:
+        """Return the satellite of `stays` that should serve from `at`, or None if all are taken."""
+        free = {node: until for node, until in stays.items() if node not in taken}
+        near = self.proximity.shortlist(free, at) if self.proximity else {}
+        return longest_stay(near or free)
 
     def apart_from(self, others: Collection[NodeId]) -> PlaceCoverage:
         """Return the coverage of the free nodes in the groups that the `others` use least."""
@@ -53,7 +64,8 @@ class PlaceCoverage(PlacePasses):
         used = Counter(self.groups[node] for node in others if node in self.groups)
         least = min(used[group] for group in free.values())
         delays = {n: ns for n, ns in self.delays.items() if n in free and used[free[n]] == least}
-        return PlaceCoverage({n: spans for n, spans in self.passes.items() if n in delays}, delays)
+        passes = {node: spans for node, spans in self.passes.items() if node in delays}
+        return PlaceCoverage(passes, delays, proximity=self.proximity)
 
     def nearest(self, taken: Container[NodeId]) -> NodeId | None:
         """Return the nearest candidate node that is not in `taken`, or None if there is none."""
@@ -73,6 +85,11 @@ class CoverageReader:
         self._router = router
         self._loads = loads
         self.finder = PassFinder(router, policy)
+
+    @property
+    def reaches_all(self) -> bool:
+        """Whether every live satellite counts as reachable, as it does in a lattice."""
+        return self._router.geometry.is_lattice
 
     def rules(self, constraints: ModelConstraints, places: Sequence[Place]) -> HostRules:
         """Return the rules that apply a model's constraints to the nodes that this reader sees."""
@@ -101,6 +118,16 @@ class CoverageReader:
         nodes = [node for node in (*near, *passes) if node in delays]
         passes = {node: spans for node, spans in passes.items() if node in delays}
         return PlaceCoverage(passes, {node: delays[node] for node in nodes})
+
+    def proximity(self, place: Place, now: Instant) -> Proximity | None:
+        """Return the preference for near satellites, or None unless a point has a radius."""
+        is_circle = place.has_radius and place.region is not None and not place.region.area
+        return Proximity(self._router, self.finder, place, now) if is_circle else None
+
+    def has_candidates(self, sites: Sequence[int], coverage: PlaceCoverage, count: int) -> bool:
+        """Return whether the nodes of at least `count` of some sites can serve a place."""
+        nodes = map(self._router.directory.node_at, sites)
+        return sum(node in coverage.passes for node in nodes) >= count
 
     def among(self, nodes: Sequence[NodeId], is_allowed: IsAllowed) -> PlaceCoverage:
         """Return a coverage of the eligible `nodes`, in the given order and regardless of
