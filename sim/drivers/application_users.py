@@ -310,6 +310,7 @@ class ApplicationUsers:
             vocabulary=cid if action.stages else None,
             context=CONTEXT_MAX if action.stages else 0,
             over=list(action.over),
+            radius_km=None if action.radius_km is msgspec.UNSET else action.radius_km,
             on=list(action.on),
             replicas=action.replicas,
         )

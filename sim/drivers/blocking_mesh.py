@@ -27,6 +27,7 @@ READING_CALLS = frozenset(
     (
         *("packet", "letter", "job", "is_right", "was_damaged", "problems", "usage", "work"),
         *("satellites_over", "state", "states", "shard_runs", "metrics", "table"),
+        *("requests", "distance_km"),
     )
 )
 """The calls that leave a run unchanged. They are not recorded, and work after it has ended."""
@@ -122,6 +123,8 @@ class BlockingMesh:
     state = _blocking(ExperimentMesh.state)
     states = _blocking(ExperimentMesh.states)
     shard_runs = _blocking(ExperimentMesh.shard_runs)
+    requests = _blocking(ExperimentMesh.requests)
+    distance_km = _blocking(ExperimentMesh.distance_km)
     metrics = _blocking(ExperimentMesh.metrics)
     table = _blocking(ExperimentMesh.table)
 

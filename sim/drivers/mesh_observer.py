@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import numpy as np
 from msgspec.structs import astuple
 
 from meshd.base.names import not_found
 from protocols.errors import InputError
+from protocols.types import SECOND
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.scenario_runner import ScenarioRunner
 from sim.engine.identity import node_id
 from sim.lazy_world import LazyWorld
 from sim.outcomes.metrics import RunMetrics, compute_metrics
 from sim.outcomes.node_state import Beliefs, NodeState, ObservedLink, true_state, with_sunlight
-from sim.outcomes.outcome import ShardRun
+from sim.outcomes.outcome import RequestOutcome, ShardRun
 from sim.outcomes.run_tables import RUN_TABLES, Frame, frame_of
 from sim.outcomes.shard_runs import RUNS_MAX
 from sim.scenario.errors import ScenarioError, Unsupported
@@ -70,6 +72,34 @@ class MeshObserver:
         if len(runs) >= RUNS_MAX:
             self._runner.warn_at_line(f"`shard_runs` has only the first {RUNS_MAX:,} runs")
         return runs
+
+    async def requests(self) -> tuple[RequestOutcome, ...]:
+        """Return the requests to served models so far, with the node that has answered each."""
+        return (await self._runner.outcome()).requests
+
+    def distance_km(self, a: str, b: str, *, at_s: float | None = None) -> float:
+        """Return the straight distance between two satellites or stations, even dormant ones.
+
+        Args:
+            at_s: The time in seconds since the start, if it is not now.
+
+        Raises:
+            NotFound: "unknown-site" if a name is not that of a satellite or station.
+            ScenarioError: If the mesh has no orbits, or `at_s` is outside the run.
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        world = self._modelled("distance_km").world
+        geometry = world.geometry
+        scenario = self._runner.scenario
+        if not geometry.has_orbits:
+            raise ScenarioError("a distance needs orbits: use `constellation` or `catalog`")
+        duration_s = (scenario.end - scenario.start) / SECOND
+        if isinstance(at_s, str) or not 0 <= (at_s or 0) <= duration_s:
+            raise ScenarioError(f"`at_s` must be a number from 0 to {duration_s:g}; it is {at_s!r}")
+        at = world.now if at_s is None else scenario.start + round(at_s * SECOND)
+        sites = np.array([geometry.index_of(str(name)) for name in (a, b)])
+        here, there = geometry.positions_km(sites, np.full(2, at, np.int64))
+        return float(np.linalg.norm(there - here))
 
     async def metrics(self) -> dict[str, float]:
         """Return the metrics of the run so far by name, with NaN where nothing was measured.

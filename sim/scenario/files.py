@@ -46,6 +46,7 @@ from sim.scenario.actions import (
     RegionalAction,
     Renew,
     Revoke,
+    ServeModel,
     Submit,
 )
 from sim.scenario.actions.base import PlacedAction
@@ -396,11 +397,11 @@ def _check_action(action: Action, prefix: str) -> None:
         for key in ("add", "complete", "force"):
             if getattr(action, key):
                 raise ScenarioError(f"`{key}` applies to orbits: add `files`", prefix + key)
-    if not isinstance(action, RegionalAction | PlacedAction) or action.over:
+    if not isinstance(action, RegionalAction | PlacedAction | ServeModel) or action.over:
         return
     if action.radius_km is not msgspec.UNSET:
         raise ScenarioError("a radius needs a region: add `over`", f"{prefix}radius_km")
-    for key in ("nodes", "on"):
+    for key in () if isinstance(action, ServeModel) else ("nodes", "on"):
         if getattr(action, key, None) == "" and not link_ends(action):
             link = ", or a link in `between`" if hasattr(action, "between") else ""
             raise ScenarioError(f"give `{key}`, or a region in `over`{link}", prefix + key)

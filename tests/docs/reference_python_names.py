@@ -61,6 +61,7 @@ SECTIONS = {
             "arrival": "the `Arrival` that `mesh.next_arrival` returns",
             "node_state": "the `NodeState` that `mesh.state` returns",
             "shard_run": "an item of `mesh.shard_runs()`",
+            "request": "an item of `mesh.requests()`",
             "node_link": "an `ObservedLink` of a state's `links`",
         },
     ),

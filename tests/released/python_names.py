@@ -51,6 +51,7 @@ HANDED = {
     "job_shard": "sim.outcomes.outcome:ShardOutcome",
     "job_event": "sim.outcomes.outcome:JobEvent",
     "shard_run": "sim.outcomes.outcome:ShardRun",
+    "request": "sim.outcomes.outcome:RequestOutcome",
     "arrival": "sim.outcomes.outcome:Arrival",
     "node_state": "sim.outcomes.node_state:NodeState",
     "node_link": "sim.outcomes.node_state:ObservedLink",

@@ -324,6 +324,8 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     """
     cache_row_bytes: Annotated[int, Meta(ge=8, le=1 << 21)] | UnsetType = UNSET
     """Size of one token's KV cache in one stage, which is copied to a standby; 8 by default."""
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
+    """Distance from each place of `over` within which a satellite serves it, as `--radius-km`."""
 
 
 class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
