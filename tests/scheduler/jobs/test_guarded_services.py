@@ -10,7 +10,8 @@ from meshd.core import OwnerKind, PayloadArrived
 from meshd.node.restore import declare_restored
 from meshd.node.stored_rows import check_rows
 from meshd.orbits.contacts import build_plan, policy_with
-from meshd.orbits.sky import GroundStation, parse_time, sky_from_preset
+from meshd.orbits.sky import GroundStation, find_city, parse_time, sky_from_preset
+from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.guarded.record import (
     GROUP_ROW,
@@ -27,7 +28,9 @@ from meshd.scheduler.replication.register import REGISTER_KEY
 from protocols.bounds import ROW_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.guard import AppendRows, NodeHeartbeat, Row
-from protocols.types import SECOND
+from protocols.jobspec import PlacementSpec, RegionSpec
+from protocols.types import HOUR, SECOND
+from sim.lazy_world import LazyWorld
 from sim.world import World, WorldOptions
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.scheduler.jobs.service_groups import groups, leader, pause_s, serve, turn, wanted
@@ -72,6 +75,24 @@ def test_a_service_moves_to_orbit_and_survives_its_station_and_its_leader(guardi
     world = serve(ring_world(), "Svalbard", guardians=guardians)
     assert len(groups(world)) == guardians and "Svalbard" not in groups(world)
     world.kill("Svalbard")
+    world.kill(leader(world))
+    assert pause_s(world) < 10
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_new_leader_in_a_lattice_finds_a_region_that_is_far_from_the_guardians():
+    sky = sky_from_preset("D:1200:55:168/12/1", [find_city("London")])
+    spec = LatticeSpec.of(sky, policy_with(sky, {"isl": "lattice"}))
+    start = parse_time("2026-01-01T12:00:00Z")
+    work = WorkPolicy(1), WorkPolicy(0)
+    world = LazyWorld(1, (start, start + HOUR), WorldOptions(lattice=spec), work)
+    world.host("London")
+    world.run_for(2 * SECOND)
+    sydney = PlacementSpec(region=RegionSpec(-33.9, 151.2, 2_000.0))
+    serve(world, "London", placement=sydney).run_for(3 * SECOND)
+    assert turn(world) and "London" not in groups(world)
+    world.kill("London")
     world.kill(leader(world))
     assert pause_s(world) < 10
 

@@ -37,6 +37,7 @@ from meshd.scheduler.jobs.services import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERV
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.reconfiguration import GONE_NS
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, hard_states
 from protocols.errors import ProtocolError
@@ -233,7 +234,10 @@ class ServiceGroups:
 
     def _search(self, group: ServiceGroup, now: Instant) -> list[Effect]:
         """Look up satellites for a group that is short, since a station may know only relays."""
-        if len(group.raft.others) + 1 >= group.definition.guardians:
+        raft = group.raft
+        gone = raft.unresponsive(now, GONE_NS)
+        lasting = [n for n in raft.others if n not in gone and not raft.is_retiring(n, now)]
+        if len(lasting) + 1 >= group.definition.guardians:
             return []
         lookups = self._scheduler.coordinator.scout.search(PlacementSpec(), now, now, now)
         if lookups:

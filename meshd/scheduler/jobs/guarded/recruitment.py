@@ -73,4 +73,6 @@ class Recruitment:
         if group.pointer is None or (node == self._me and is_forming(group.raft.hard_state)):
             return False
         is_retiring = self._router.outages.is_retiring(node, now)
-        return is_retiring or self.is_grounded(group.definition, node)
+        directory = self._router.directory
+        is_known = node in directory.members or directory.site(node) is not None
+        return is_retiring or (is_known and self.is_grounded(group.definition, node))
