@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from msgspec import msgpack
 
@@ -27,6 +29,7 @@ from meshd.scheduler.replication.reconfiguration import best_members
 from meshd.scheduler.replication.register import REGISTER_KEY
 from protocols.bounds import ROW_BYTES_MAX
 from protocols.errors import InputError, MeshError
+from protocols.features import V7
 from protocols.guard import AppendRows, NodeHeartbeat, Row
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import HOUR, SECOND
@@ -95,6 +98,47 @@ def test_a_new_leader_in_a_lattice_finds_a_region_that_is_far_from_the_guardians
     world.kill("London")
     world.kill(leader(world))
     assert pause_s(world) < 10
+
+
+@pytest.mark.long
+def test_a_service_survives_its_origin_from_the_instant_at_which_it_is_formed():
+    world = full_mesh()
+    world.inject(world.host("a"), wanted(world))
+    world.run_for(1)
+    group = groups(world)["a"]
+    world.run_while(lambda: not group.is_formed, world.now + SECOND)
+    world.destroy("a")
+    assert pause_s(world) < 10
+
+
+@pytest.mark.long
+def test_a_leader_whose_blobs_an_earlier_release_has_collected_fetches_them_again():
+    world = serve(full_mesh())
+    world.kill("a")
+    world.host("a").blobs.replace_contents([])
+    world.restart("a")
+    assert pause_s(world) < 10
+    world.run_for(10 * SECOND)
+    assert groups(world)["a"].raft.has_blobs
+
+
+@pytest.mark.long
+def test_a_node_of_an_earlier_release_is_not_invited():
+    world = full_mesh("abcd")
+    host = world.host("b")
+    world.kill("b")
+    host.config = replace(host.config, features=tuple(f for f in host.config.features if f != V7))
+    world.restart("b")
+    world.run_for(6 * SECOND)
+    world.kill("d")
+    assert "b" not in groups(serve(world)) and turn(world) == 0
+
+
+@pytest.mark.long
+def test_a_leader_with_a_full_store_hands_the_service_over():
+    world = serve(full_mesh())
+    world.set_storage("a", world.host("a").blobs.bytes_used)
+    assert pause_s(world) < 10 and leader(world) != "a"
 
 
 @pytest.mark.long

@@ -57,6 +57,8 @@ class ServiceGroup:
     """Time before which no failed fetch is retried, or None."""
     quiet_at: Instant | None = None
     """Time from which the leader of a stopped service no longer tells silent followers, or None."""
+    full_until: Instant = 0
+    """Time until which this node avoids the leadership, because it had no room for a state."""
     reported: tuple[object, ...] = ()
     """The facts about the group as they were when its last change was reported."""
 
@@ -96,8 +98,10 @@ class ServiceGroup:
     @property
     def is_formed(self) -> bool:
         """Whether the service has had all of its guardians, before which it takes no turn."""
-        if not self.is_guardian or self.newest.latest.turn:
+        if not self.is_guardian or self.committed.turn:
             return True
+        if self.raft.is_leader and not self.raft.is_membership_committed:
+            return False
         state = self.raft.hard_state
         return len(state.members) >= self.definition.guardians and not state.absent
 

@@ -66,12 +66,14 @@ class Recruitment:
         return list(islice(steady, GUARDIANS_MAX))
 
     def should_leave(self, group: ServiceGroup, node: NodeId, now: Instant) -> bool:
-        """Return whether a member should give up its role, because it retires or is a station.
+        """Return whether a member should give up its role: it retires, is full or is a station.
 
         The leader of a forming group stays, since members that it has not admitted cannot vote.
         """
         if group.pointer is None or (node == self._me and is_forming(group.raft.hard_state)):
             return False
+        if node == self._me and now < group.full_until:
+            return True
         is_retiring = self._router.outages.is_retiring(node, now)
         directory = self._router.directory
         is_known = node in directory.members or directory.site(node) is not None

@@ -247,6 +247,12 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
                 effects += self._advance(service, now)
         return effects
 
+    def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
+        """Also prepare to hand the service over if a state waits for room on this node."""
+        if report.what == "delayed" and report.node == self._me and report.job in self._jobs:
+            self._jobs[report.job].group.full_until = now + EXCLUDED_NS
+        return super()._on_report(report, now)
+
     def _drop_old_turns(self) -> list[Effect]:
         """Delete the turns from before a restart, since their requests are no longer known."""
         views = self._scheduler.coordinator.view()
@@ -332,7 +338,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     def _blames_requests(self, service: LedService) -> bool:
         """Count only a failed run and not a lost node, because the failure of an id is final."""
         view = self._scheduler.coordinator.find(service.row.job) if service.row.job else None
-        has_failed = view is not None and view.shards[0].failures > 0
+        has_failed = view is not None and view.shards[0].row.failures > 0
         return has_failed and super()._blames_requests(service)
 
     def _on_refused(
