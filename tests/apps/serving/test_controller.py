@@ -46,6 +46,9 @@ class Hosts:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
         return PlaceCoverage({}, {node: 0 for node in nodes if is_allowed(node)})
 
+    def proximity(self, place: Place, now: Instant) -> None:
+        return None
+
     def hosts(self, named: object) -> list[NodeId]:
         return [A, B, C]
 
