@@ -42,7 +42,7 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
 
     number: Nanoseconds
     """A number that the caller has given to no other call."""
-    verb: Literal["find", "show", "ask", "stop"]
+    verb: Literal["find", "show", "ask", "stop", "discard"]
     service: Job_
     """The service's identity. For "find", it may also be its name."""
     request: Annotated[str, Meta(max_length=REQUEST_ID_MAX)] = ""

@@ -90,6 +90,14 @@ RequestId = Annotated[
         "request changes the state once, even if it is repeated at another daemon.",
     ),
 ]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="If no majority of the guardians answers, delete the service and its state from the "
+        "nodes in reach. Use it only if that majority is lost for good.",
+    ),
+]
 Timeout = Annotated[
     str, typer.Option("--timeout", help="Maximum time to wait for the answer, such as 2m.")
 ]
@@ -170,12 +178,12 @@ def run(
 
 def _started(answer: dict[str, Any], place: str) -> str:
     name = answer["service"]
-    where = place if place.lower() == EVERYWHERE else f"over {place}"
+    where = "anywhere" if place.lower() == EVERYWHERE else f"over {place}"
     if not answer.get("address"):
         return f"{name} runs {where}; its state: meshd service show {name}"
     guardians = ", ".join(answer["guardians"])
     command = f"meshd service show {shlex.quote(answer['address'])}"
-    return f"{name} is to run {where}, guarded by {guardians}; its state, at any node: {command}"
+    return f"{name} has started, guarded by {guardians}; its state, at any node: {command}"
 
 
 def _print_warnings(answer: dict[str, Any]) -> None:
@@ -350,12 +358,13 @@ def ask(
         print_bytes((answer["text"] or answer["state"]).rstrip("\n").encode() + b"\n")
 
 
-def stop(name: Address, home: Home = None, json: Json = False) -> None:
+def stop(name: Address, force: Force = False, home: Home = None, json: Json = False) -> None:
     """Stop a service. Its last state is kept.
 
     Example: meshd service stop count
     """
     with working(f"stopping {name}"):
-        answer = Mesh(home).stop_service(name)
+        answer = Mesh(home).stop_service(name, force=force)
     _print_warnings(answer)
-    print_outcome(answer, f"{name} has stopped after {answer['turns']} turns", json)
+    outcome = "has stopped" if answer["status"] == "stopped" else "was abandoned"
+    print_outcome(answer, f"{name} {outcome} after {answer['turns']} turns", json)

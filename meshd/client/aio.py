@@ -430,16 +430,17 @@ class AsyncMesh:
         """
         return await self._run(lambda: self._mesh.ask_service(name, text, id=id, wait_s=wait_s))
 
-    async def stop_service(self, name: str) -> dict[str, Any]:
+    async def stop_service(self, name: str, *, force: bool = False) -> dict[str, Any]:
         """Stop a service, and return its `ServiceDetail` record with the last state.
 
         Args:
             name: Name or address of the service.
+            force: If no majority of its guardians answers, delete it from the nodes in reach.
 
         Raises:
             MeshError: "unknown-service", or "no-quorum" and "outcome-unknown" as in `ask_service`.
         """
-        return await self._run(lambda: self._mesh.stop_service(name))
+        return await self._run(lambda: self._mesh.stop_service(name, force=force))
 
     async def _run(self, ask: Callable[[], T]) -> T:
         import anyio  # imported lazily, so that blocking programs do not load it

@@ -43,16 +43,18 @@ class ServiceRequests:
         body = {"text": text, "wait_s": wait_s} | ({} if id is None else {"id": id})
         return dict(self._client.patient(wait_s).post(f"{_path(name)}/ask", **body))
 
-    def stop_service(self, name: str) -> dict[str, Any]:
+    def stop_service(self, name: str, *, force: bool = False) -> dict[str, Any]:
         """Stop a service, and return its `ServiceDetail` record with the last state.
 
         Args:
             name: Name or address of the service.
+            force: If no majority of its guardians answers, delete it from the nodes in reach.
 
         Raises:
             MeshError: "unknown-service", or "no-quorum" and "outcome-unknown" as in `ask_service`.
         """
-        return dict(self._client.post(f"{_path(name)}/stop"))
+        body = {"force": True} if force else {}
+        return dict(self._client.post(f"{_path(name)}/stop", **body))
 
 
 def _path(name: str) -> str:

@@ -25,6 +25,8 @@ class CallService(msgspec.Struct, frozen=True, tag="CallService"):
     """The idempotency key, which "ask" needs."""
     text: str = ""
     wait_s: float = 30.0
+    force: bool = False
+    """Whether a "stop" that finds no majority has the nodes in reach forget the service."""
 
 
 class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):

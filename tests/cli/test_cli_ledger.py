@@ -30,8 +30,8 @@ def homes(tmp_path: Path) -> Iterator[dict[str, Path]]:
 
 def service(home: Path, *words: str) -> str:
     run = meshd("service", *words, MESHD_HOME=str(home))
-    assert (run.code, run.err) == (0, ""), run
-    return run.out
+    assert run.code == 0 and "warning" not in run.err, run
+    return run.out + run.err
 
 
 def transfer(home: Path, names: list[str]) -> None:

@@ -167,6 +167,10 @@ JOBS = (
         "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
     ),
     Limit(
+        "request ids that a service with guardians remembers",
+        "meshd.scheduler.jobs:REQUEST_IDS_MAX",
+    ),
+    Limit(
         "characters in the id of a request to a service",
         "protocols:REQUEST_ID_MAX",
         "",

@@ -29,6 +29,7 @@ from meshd.daemon.api.schema.jobs import (
     ServiceSummary,
     ServiceTenure,
     StartServiceRequest,
+    StopServiceRequest,
 )
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
@@ -148,12 +149,12 @@ class ServicesApi:
                 return self._answer(find_service(self._context, service), note)
         raise self._timeout_error(service, request.wait_s)
 
-    async def stop(self, service: str) -> ServiceDetail:
+    async def stop(self, service: str, request: StopServiceRequest) -> ServiceDetail:
         """Stop a service so that it runs no more turns. Its last state is kept."""
         for application in self._applications.all if service in self._controlled_models() else ():
             if (stopped := await application.stop_service(service)) is not None:
                 return stopped
-        if report := await self._call_guardians(CallService(service, "stop")):
+        if report := await self._call_guardians(CallService(service, "stop", force=request.force)):
             return self._reported_detail(report)
         await self._context.ask(StopService(service), RequestResult)
         return self.get(service)

@@ -35,6 +35,9 @@ CALL_WAIT_S_MAX = 3_600
 _REQUEST_ID = re.compile(rf"[!-~]{{1,{REQUEST_ID_MAX}}}")
 """Pattern of a valid id of a request, which is printable ASCII without spaces."""
 
+_FORCE = "; if they are lost for good, --force deletes what is left of the service"
+"""The advice for a stop that has found no majority."""
+
 
 def call_service(context: RequestContext, request: CallService) -> Procedure[ServiceReported]:
     """Find a service's guardians, check that it is the caller's, and make the call."""
@@ -53,6 +56,10 @@ def call_service(context: RequestContext, request: CallService) -> Procedure[Ser
     search.service = status.group  # No retry may reach a later service of the same name.
     call = _Call(context, search, request)
     reply = yield from (call.read() if request.verb == "show" else call.commit(timeout))
+    if reply is None and request.force:
+        return (yield from _discard(context, search))
+    if reply is None:
+        raise _no_quorum(search, _FORCE if request.verb == "stop" else "")
     if reply.code:
         raise MeshError(reply.code, reply.message)
     status = reply.services[0] if reply.services else search.found()[0][1]
@@ -116,8 +123,8 @@ class _Call:
                     return reply
         return ServiceReply(0, turn=status.turn, state=status.state)
 
-    def commit(self, timeout: Countdown) -> Procedure[ServiceReply]:
-        """Send the call to each leader in turn, until it is decided or the time is over."""
+    def commit(self, timeout: Countdown) -> Procedure[ServiceReply | None]:
+        """Send the call to each leader in turn. Return None if none has taken it in time."""
         is_in_doubt = False
         pause = Countdown(self._context, min(ROUND_S, timeout.left_s))
         while timeout.left_s and not self._final_reply():
@@ -130,9 +137,9 @@ class _Call:
             if not (yield WaitUntil(self._final_reply, pause.left_s)) and timeout.left_s:
                 pause = Countdown(self._context, min(ROUND_S, timeout.left_s))
                 yield from self._search.round(timeout)
-        if reply := self._final_reply():
-            return reply
-        raise self._unknown_outcome() if is_in_doubt else _no_quorum(self._search)
+        if is_in_doubt and not self._final_reply():
+            raise self._unknown_outcome()
+        return self._final_reply()
 
     def _send(
         self, node: NodeId, status: ServiceStatus, wait_s: float
@@ -165,7 +172,23 @@ class _Call:
         )
 
 
-def _no_quorum(search: ServiceSearch) -> MeshError:
+def _discard(context: RequestContext, search: ServiceSearch) -> Procedure[ServiceReported]:
+    """Have the nodes that have answered a search forget its service, and report which did."""
+    calls = context.node.service_calls
+    status = search.found()[0][1]
+    call = ServiceCall(calls.next_number(context.clock.now()), "discard", status.group)
+    yield ServiceCalled(tuple(search.codes), call)
+    yield WaitUntil(lambda: len(calls.replies_to(call)) == len(search.codes), SURVEY_S)
+    nodes = search.names_of(node for node, each in calls.replies_to(call).items() if not each.code)
+    warning = (
+        f"{status.name} was deleted at {nodes or 'no node'}; it goes on if a majority of its "
+        "guardians is alive elsewhere"
+    )
+    address = address_of(context, status)
+    return ServiceReported(status, address, status.turn, status.state, warnings=(warning,))
+
+
+def _no_quorum(search: ServiceSearch, advice: str = "") -> MeshError:
     reasons = [status.message for _, status in search.found() if status.message]
     if silent := search.names_of(search.silent()):
         reasons.append(f"no answer from {silent}")
@@ -173,5 +196,5 @@ def _no_quorum(search: ServiceSearch) -> MeshError:
     return MeshError(
         "no-quorum",
         f"no majority of the guardians of {search.service} is in reach{why}, so this attempt has "
-        "changed nothing; try again later, or at another node",
+        f"changed nothing; try again later, or at another node{advice}",
     )

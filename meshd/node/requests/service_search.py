@@ -88,6 +88,10 @@ class ServiceSearch:
                 best[group] = (node, status)
         return sorted(best.values(), key=lambda each: (not is_live(each[1]), -each[1].begun_at))
 
+    def is_reported(self, status: ServiceStatus) -> bool:
+        """Return whether some node has answered that it knows a service."""
+        return any(node and group == status.group for node, group in self._reports)
+
     def silent(self) -> list[NodeId]:
         """Return the nodes that were asked and have never replied."""
         return [node for node in self._asked if node not in self.codes]

@@ -21,6 +21,7 @@ from meshd.node.requests.job_admission import (
 from meshd.node.requests.job_ownership import check_own
 from meshd.node.requests.procedure import Procedure, WaitUntil
 from meshd.node.requests.service_search import (
+    Countdown,
     ServiceSearch,
     address_of,
     advertisers_of,
@@ -41,6 +42,9 @@ EVERY_MIN_S = 0.1
 
 FORMATION_S = 10.0
 """Time for which the start of a service waits for its guardians, before it warns."""
+
+GOSSIP_S = 2.0
+"""Time in which a new service's name spreads over a dozen hops. Its start is answered after it."""
 
 _CENTURY_S = 36_525 * 86_400
 """Longest interval between the turns of a service, so that their times fit in 64 bits."""
@@ -166,8 +170,9 @@ def _check_namesakes(context: RequestContext, name: str) -> Procedure[list[str]]
     found = {status.group: status for _, status in search.found()}
     for status in found.values():
         check_own(context, name, status.user, "service")
-    silent = search.names_of(search.silent())
-    may_run = any(is_live(each) or (silent and not each.is_stopped) for each in found.values())
+    # A status that this node has merely cached may be that of a deleted service.
+    reported = (each for each in found.values() if search.is_reported(each) and not each.is_stopped)
+    may_run = any(is_live(each) or search.silent() for each in reported)
     unsought = (group for group in context.node.guarded.named(name) if group.id not in found)
     if may_run or any(group.is_active for group in unsought):
         raise _name_in_use(name)
@@ -179,8 +184,10 @@ def _await_guardians(
 ) -> Procedure[ServiceReported]:
     """Wait until a new service no longer needs this node, or warn that it still does."""
     definition = group.definition
+    gossip = Countdown(context, 0 if is_lattice(context) else GOSSIP_S)
     must_leave = definition.in_orbit and context.node.router.directory.satellite(context.me) is None
     yield WaitUntil(lambda: group.is_formed and not (must_leave and group.is_guardian), FORMATION_S)
+    yield WaitUntil(lambda: False, gossip.left_s)
     if not group.is_formed:
         warnings.append(
             f"{definition.name} has not found its {definition.guardians} guardians yet; until it "

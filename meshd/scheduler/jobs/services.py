@@ -194,11 +194,6 @@ class Service:
     """
 
     @property
-    def gaps_ns(self) -> list[Duration]:
-        """The downtime of the service at each handover, oldest first."""
-        return [tenure.gap_ns for tenure in self.tenures if tenure.why != "begun"]
-
-    @property
     def place(self) -> Place | None:
         """The region that the service follows, or else sunlight, or None if it runs anywhere."""
         regions = regions_of(self.row.spec.placement)

@@ -20,6 +20,7 @@ from meshd.apps.serving import controllers, replicas, summaries
 from meshd.apps.serving.models.package import package_decoder, package_onnx
 from meshd.apps.serving.schema import EndpointRequest, ListModelsRequest, ServeRequest
 from meshd.client import AsyncMesh, Mesh
+from meshd.daemon.api.schema.jobs import StopServiceRequest
 from meshd.examples import DIGITS
 from meshd.host.workers.child.onnx import load_session
 from protocols.errors import MeshError
@@ -71,7 +72,7 @@ async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path:
         await until(lambda: bool(station.api.models.served()))
         (again,) = await in_thread(lambda: list(Mesh(station.home).infer("digits", IMAGES[:1])))
         assert again.outputs["label"][0] == wanted[0]
-        await station.api.services.stop("digits")
+        await station.api.services.stop("digits", StopServiceRequest())
         await until(lambda: not any((group.fleet.home("b") / "residents").iterdir()))
 
 

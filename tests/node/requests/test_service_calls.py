@@ -37,9 +37,7 @@ def request(world, at, body):
 def start(world, at):
     model = world.store(at, b"model")
     spec = JobSpec("x", WORKER.kinds[0], (ShardSpec(),), model=model, estimate_s=0.1)
-    started = request(world, at, StartService("x", msgpack.encode(spec), 600.0, guardians=3))
-    world.run_for(3 * SECOND)
-    return started
+    return request(world, at, StartService("x", msgpack.encode(spec), 600.0, guardians=3))
 
 
 def ask(world, at, id, address="x", text="hi", wait_s=30.0):
@@ -95,6 +93,20 @@ def test_a_reused_name_means_the_new_service_and_an_identity_the_old_one(world):
     new = start(world, other)
     assert {ask(world, name, name).address for name in NAMES} == {new.address} != {old.address}
     assert ask(world, one, "1", old.address).code == "not-running"
+
+
+def test_only_a_forced_stop_frees_the_name_of_a_service_without_a_majority(world):
+    old = start(world, "a")
+    one, other = outsiders(old)
+    ask(world, other, "1")
+    for guardian in old.status.guardians[1:]:
+        world.destroy(guardian.name)
+    world.run_for(10 * SECOND)
+    assert start(world, other).code == "service-exists"
+    assert "--force" in request(world, one, CallService("x", "stop", wait_s=5)).message
+    forced = request(world, one, CallService("x", "stop", wait_s=5, force=True))
+    assert not forced.status.is_stopped and "deleted at a" in forced.warnings[0]
+    assert start(world, other).address == ask(world, "a", "1").address != old.address
 
 
 def test_a_replaced_origin_learns_of_a_stop_without_being_asked(world):

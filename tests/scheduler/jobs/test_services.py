@@ -81,7 +81,7 @@ def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
         site = ring().index_of(world.name_of(tenure.node))
         until = times.until(site, tenure.begin)
         assert until is not None and tenure.finish <= until
-    assert max(view.gaps_ns) < 100 * MILLISECOND
+    assert max(each.gap_ns for each in view.tenures if each.why != "begun") < 100 * MILLISECOND
     assert not view.code
 
 

@@ -768,6 +768,15 @@ class AskServiceRequest(Request, frozen=True):
     """
 
 
+class StopServiceRequest(Request, frozen=True):
+    """A request to stop a service."""
+
+    force: bool = False
+    """If no majority of its guardians answers, whether to delete it from the nodes in reach. The
+    answer then has a warning and the last known status.
+    """
+
+
 class ServiceAnswer(msgspec.Struct):
     """A service's response to a request, which is its state after the turn that processed it."""
 

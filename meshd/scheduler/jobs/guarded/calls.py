@@ -262,7 +262,11 @@ class ServiceCalls(DeadlineReporter):
             groups = [group] if group else self._guarded.named(call.service)[:NAMESAKES_MAX]
             found = tuple(replace(self.status(each, now), tenures=()) for each in groups)
             return self._send(source, ServiceReply(call.number, services=found), now)
-        if group is None or not group.is_guardian:
+        if call.verb == "discard" and not (group and group.has_quorum(now)):
+            self.seen.pop(call.service, None)
+            effects = self._guarded.discard(call.service, now)
+            return effects + self._send(source, ServiceReply(call.number), now)
+        if group is None or not group.is_guardian or call.verb == "discard":
             return self._send(source, ServiceReply(call.number, "no-quorum", is_final=False), now)
         if reply := self._committed_reply(group, call, now):
             return self._reply(source, reply, now)
