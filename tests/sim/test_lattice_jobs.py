@@ -9,16 +9,18 @@ from msgspec.structs import replace
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
 from meshd.scheduler.jobs.coordinator import deliveries, sink_failover
+from meshd.scheduler.jobs.coordinator.thieves import choose_thief
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
-from protocols.types import SECOND, JobId
+from protocols.types import SECOND, JobId, NodeId
 from sim.scenario.actions import Submit
 from sim.scenario.workload import job_files, modelled_job
 from sim.world import World
 from tests.sim.zone_worlds import (
     ONE_RING,
     assert_whole,
+    hosts_of,
     lattice_and_plan,
     mesh,
     run_until,
@@ -98,6 +100,23 @@ def test_shards_run_only_over_their_region(site: int, shards: int) -> None:
     run_until(world, has_ended, seconds=700)
     assert status(world, job) == "completed"
     assert used == ({site} if shards == 2 else {site, site - 1})
+
+
+def test_a_shard_of_a_child_is_stolen_only_within_its_region() -> None:
+    world, names = mesh(ONE_RING)
+    placement = PlacementSpec(region=RegionSpec(*point_below(world, 7), radius_km=4_000))
+    submit_placed(world, names[0], placement, shards=1, estimate_s=20.0)
+    run_until(world, lambda: list(running_sites(world, names)))
+    (host,) = map(world.node, hosts_of(world))
+    coordinator = host.scheduler.coordinator
+    (child,) = coordinator.store.running.values()
+    inside = {world.host(names[site]).id for site in (6, 7, 8)} - {child.shards[0].holder}
+
+    def thief(proposed: NodeId) -> NodeId | None:
+        return choose_thief(child, 0, proposed, host.router, coordinator._loads, world.now)
+
+    assert all(thief(node) == node for node in inside)
+    assert thief(world.host(names[5]).id) in inside
 
 
 def test_shards_run_only_in_sunlight() -> None:

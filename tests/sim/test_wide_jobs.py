@@ -13,7 +13,7 @@ from meshd.scheduler.jobs.coordinator.child_sizes import ChildSizer
 from protocols.children import ChildReport, ShardOutcome
 from protocols.cid import cid_of
 from protocols.errors import ProtocolError
-from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.jobspec import JobSpec, Limits, PlacementSpec, RegionSpec, ShardSpec
 from protocols.receipt import read_receipt
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.scenario.actions import Submit
@@ -122,7 +122,11 @@ def test_a_job_is_wide_only_if_a_split_saves_time_and_costs_it_nothing() -> None
     assert not is_split(model=large)
     assert not is_split(shards=(ShardSpec(large),) * SHARDS)
     assert not is_split(limits=Limits(checkpoint_s=5))
-    assert not is_split(placement=PlacementSpec(sunlit=True))
+    assert not is_split(placement=PlacementSpec(labels=("gpu",)))
+    assert is_split(placement=PlacementSpec(sunlit=True))
+    pole = PlacementSpec(region=RegionSpec(90.0, 0.0, 100.0))
+    assert sizer.own_capacity(spec, world.now)
+    assert not sizer.own_capacity(msgspec.structs.replace(spec, placement=pole), world.now)
     world.run_for(SECOND + SECOND // 2)
     assert job.split is None and not job.waiting, "one ring has too few slots further away"
 

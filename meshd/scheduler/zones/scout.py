@@ -183,13 +183,23 @@ class Scout:
 
     # --- suggestions ------------------------------------------------------------------------------
 
-    def survey(self, regions: Sequence[RegionSpec], instants: Sequence[Instant]) -> list[int]:
+    def survey(
+        self,
+        regions: Sequence[RegionSpec],
+        instants: Sequence[Instant],
+        districts: Sequence[int] = (),
+    ) -> list[int]:
         """Return a sorted sample of the live satellites that run jobs and are in some regions.
 
-        Each survey tests every n-th satellite of the fleet, from a random one on.
+        Each survey tests every n-th satellite of `districts`, or else of the fleet, from a random
+        one on.
         """
         assert self._zones is not None
         working = _working_sites(self._zones.layout, self._router.liveness)
+        if districts:
+            spans = map(self._zones.layout.district, districts)
+            bounds = working.searchsorted([(each.start, each.stop) for each in spans])
+            working = np.concatenate([working[first:end] for first, end in bounds])
         stride = -(-working.size // SURVEYED_SITES)
         inside: list[int] = []
         for first in self._rng.sample(range(stride), min(stride, SURVEYS_MAX)):

@@ -8,7 +8,7 @@ replicated: if its host is lost, the shards that the sink lacks go into a new ch
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from random import Random
 from typing import NamedTuple
@@ -166,8 +166,16 @@ class Splitter:
         if not is_large and self._sizer.must_stay_whole(job, now):
             return None
         count = max(SAMPLED_DISTRICTS, len(job.waiting) // SHARDS_PER_DISTRICT)
-        districts = self._scout.choose_districts(count=count)
+        districts = self._scout.choose_districts(self._survey(job, now), count)
         return _Inquiry(districts, now + self._pace.stretch(INQUIRY_NS))
+
+    def _survey(
+        self, job: ActiveJob, now: Instant, districts: Sequence[int] = ()
+    ) -> list[int] | None:
+        """Return some satellites that stay in a job's regions for a run, or None if it has none."""
+        regions = regions_of(job.row.spec.placement)
+        instants = now, now + POLL_NS + job.next_run_ns
+        return self._scout.survey(regions, instants, districts) if regions else None
 
     def advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Commit results, retire, poll and start children as is due, and set the job's timer."""
@@ -228,13 +236,13 @@ class Splitter:
         site_of = self._router.directory.site
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
-        regions = regions_of(job.row.spec.placement)
-        instants = now, now + POLL_NS + job.next_run_ns
-        inside = self._scout.survey(regions, instants) if regions else None
+        inside = self._survey(job, now, split.districts if split.is_wide else ())
         sampled = self._scout.sample(room - len(hosts), taken, now, inside)
         able = (site for site in sampled if site not in excluded and self._can_host(job, site))
         hosts += map(site_address, able)
         if not hosts and not split.children:
+            if split.is_wide:  # Its survey has covered only the districts that have failed it.
+                inside = self._survey(job, now)
             split.districts = self._scout.choose_districts(inside)
             split.recruit_at += self._pace.stretch(POLL_NS)
         sizes = [CHILD_SHARDS_MAX] * len(hosts)
