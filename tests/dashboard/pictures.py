@@ -95,16 +95,16 @@ def take_million(browser: Browser, scratch: Path) -> None:
             shot(page).save(FOLDER / "million.webp", quality=85)
 
 
-def take_bad_week(scratch: Path) -> None:
-    """Run the experiment `bad-week`, and save a small copy of its overview figure."""
-    run = str(scratch / "bad-week")
-    figure = scratch / "bad-week.png"
+def take_overview(name: str, scratch: Path) -> None:
+    """Run a bundled experiment, and save a small copy of its overview figure."""
+    run = str(scratch / name)
+    figure = scratch / f"{name}.png"
     meshsim = (sys.executable, "-m", "sim.cli")
-    subprocess.run([*meshsim, "run", "bad-week", "--out", run], check=True)
+    subprocess.run([*meshsim, "run", name, "--out", run], check=True)
     subprocess.run([*meshsim, "plot", run, "--figure", "overview", "--out", figure], check=True)
     picture = Image.open(figure).convert("RGB")
     picture.thumbnail((1_400, 1_400), Image.Resampling.LANCZOS)
-    picture.save(FOLDER / "bad-week.webp", quality=85)
+    picture.save(FOLDER / f"{name}.webp", quality=85)
 
 
 if __name__ == "__main__":
@@ -112,4 +112,5 @@ if __name__ == "__main__":
         take_million(opened, Path(folder))
         if sys.argv[1:] != ["million"]:
             take(opened, Path(folder))
-            take_bad_week(Path(folder))
+            for experiment in ("bad-week", "odc-drones", "odc-region", "odc-ledger"):
+                take_overview(experiment, Path(folder))
