@@ -56,10 +56,10 @@ def call_service(context: RequestContext, request: CallService) -> Procedure[Ser
     search.service = status.group  # No retry may reach a later service of the same name.
     call = _Call(context, search, request)
     reply = yield from (call.read() if request.verb == "show" else call.commit(timeout))
-    if reply is None and request.force:
+    if reply is None and request.force and search.reporters(status):
         return (yield from _discard(context, search))
     if reply is None:
-        raise _no_quorum(search, _FORCE if request.verb == "stop" else "")
+        raise _no_quorum(search, _FORCE if request.verb == "stop" and not request.force else "")
     if reply.code:
         raise MeshError(reply.code, reply.message)
     status = reply.services[0] if reply.services else search.found()[0][1]
@@ -75,6 +75,8 @@ def _fault(request: CallService) -> str:
         return f"the time to wait for a service must be above 0 and at most {CALL_WAIT_S_MAX:,} s"
     if request.verb == "ask" and not _REQUEST_ID.fullmatch(request.id):
         return f"a request's id must be 1 to {REQUEST_ID_MAX} ASCII characters without spaces"
+    if request.force and request.verb != "stop":
+        return "only the stop of a service can be forced"
     if len(request.text) > TEXT_MAX:
         return f"a request's text must have at most {TEXT_MAX:,} characters"
     return ""
@@ -176,12 +178,16 @@ def _discard(context: RequestContext, search: ServiceSearch) -> Procedure[Servic
     """Have the nodes that have answered a search forget its service, and report which did."""
     calls = context.node.service_calls
     status = search.found()[0][1]
+    nodes = search.reporters(status)
     call = ServiceCall(calls.next_number(context.clock.now()), "discard", status.group)
-    yield ServiceCalled(tuple(search.codes), call)
-    yield WaitUntil(lambda: len(calls.replies_to(call)) == len(search.codes), SURVEY_S)
-    nodes = search.names_of(node for node, each in calls.replies_to(call).items() if not each.code)
+    yield ServiceCalled(tuple(dict.fromkeys((context.me, *nodes))), call)
+    yield WaitUntil(lambda: calls.replies_to(call).keys() >= set(nodes), SURVEY_S)
+    replies = calls.replies_to(call)
+    if left := search.names_of(n for n in nodes if n not in replies or replies[n].code):
+        message = f"{left} did not confirm the deletion of {status.name}, and may hear a leader"
+        raise MeshError("outcome-unknown", f"{message}; stop it again")
     warning = (
-        f"{status.name} was deleted at {nodes or 'no node'}; it goes on if a majority of its "
+        f"{status.name} was deleted at {search.names_of(nodes)}; it goes on if a majority of its "
         "guardians is alive elsewhere"
     )
     address = address_of(context, status)

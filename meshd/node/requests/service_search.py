@@ -88,9 +88,9 @@ class ServiceSearch:
                 best[group] = (node, status)
         return sorted(best.values(), key=lambda each: (not is_live(each[1]), -each[1].begun_at))
 
-    def is_reported(self, status: ServiceStatus) -> bool:
-        """Return whether some node has answered that it knows a service."""
-        return any(node and group == status.group for node, group in self._reports)
+    def reporters(self, status: ServiceStatus) -> list[NodeId]:
+        """Return the nodes that have answered that they know a service."""
+        return [node for node, group in self._reports if node and group == status.group]
 
     def silent(self) -> list[NodeId]:
         """Return the nodes that were asked and have never replied."""

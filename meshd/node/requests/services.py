@@ -171,7 +171,7 @@ def _check_namesakes(context: RequestContext, name: str) -> Procedure[list[str]]
     for status in found.values():
         check_own(context, name, status.user, "service")
     # A status that this node has merely cached may be that of a deleted service.
-    reported = (each for each in found.values() if search.is_reported(each) and not each.is_stopped)
+    reported = (each for each in found.values() if search.reporters(each) and not each.is_stopped)
     may_run = any(is_live(each) or search.silent() for each in reported)
     unsought = (group for group in context.node.guarded.named(name) if group.id not in found)
     if may_run or any(group.is_active for group in unsought):

@@ -10,6 +10,7 @@ from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
 from meshd.node.requests.service_search import ServiceSearch
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
+from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.ownership import Ownership
 from protocols.features import may_know_service
 from protocols.jobspec import PlacementSpec
@@ -121,3 +122,11 @@ async def stop_that_may_miss_a_later_service(mesh):
     done(await mesh.ask(*stop))
     mesh.patch(mesh.node("c").service_calls, "handle", lambda *_: [])
     return await mesh.ask(*stop)
+
+
+@row("outcome-unknown", "did not confirm the deletion of x", "abc")
+async def forced_stop_of_guardians_that_hear_a_leader(mesh):
+    done(await start(mesh))
+    mesh.patch(GuardedServices, "led", lambda *_: None)
+    body = CallService("x", "stop", wait_s=1, force=True)
+    return await mesh.ask("b", body, "/services/x/stop", {"force": True})
