@@ -40,6 +40,7 @@ from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
+from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
@@ -79,8 +80,8 @@ QUEUE_REVIEW_NS = 2 * SECOND
 LONG_WAIT_NS = 10 * SECOND
 """Shortest queue wait for which a dormant satellite becomes whole, so that it can steal work."""
 
-_COORDINATOR_PORTS = tuple(map(msgspec.msgpack.encode, (CHILD_PORT, "guard")))
-"""The encoded ports on which a node is asked to coordinate a child job, or to stand by for one."""
+_COORDINATOR_PORTS = tuple(map(msgspec.msgpack.encode, (CHILD_PORT, "guard", SERVICE_GUARD_PORT)))
+"""The encoded ports on which a node is asked to lead a child job, or to guard a job or service."""
 
 
 def _may_coordinate(host: Host, frame: bytes) -> bool:
@@ -497,7 +498,8 @@ class LazyWorld(World):
             raise ScenarioError("nodes can be retired only before the first job or letter")
         for host in list(self._whole.values()):
             node = None if host.index in self._with_applications else host.node
-            if node and not (node.forwarder.view() or node.services.view() or host.disk.unsynced):
+            has_services = node and (node.services.view() or node.guarded.view())
+            if node and not (node.forwarder.view() or has_services or host.disk.unsynced):
                 self._retire(host)
 
     def _retire(self, host: Host) -> None:

@@ -28,6 +28,7 @@ from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
+from sim.fuzz.ledgers import LEDGER_SEEDS, LEDGER_SOMETIMES
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
@@ -178,6 +179,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return CHAIN_SOMETIMES
     if seed in LOST_DISK_SEEDS:
         return LOST_DISK_SOMETIMES
+    if seed in LEDGER_SEEDS:
+        return LEDGER_SOMETIMES
     if seed in SILENCE_SEEDS:
         return SILENCE_SOMETIMES
     return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES

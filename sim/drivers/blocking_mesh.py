@@ -26,7 +26,7 @@ T = TypeVar("T")
 READING_CALLS = frozenset(
     (
         *("packet", "letter", "job", "is_right", "was_damaged", "problems", "usage", "work"),
-        *("satellites_over", "state", "states", "shard_runs", "metrics", "table"),
+        *("satellites_over", "state", "states", "shard_runs", "metrics", "table", "answer"),
         *("requests", "distance_km"),
     )
 )
@@ -111,6 +111,7 @@ class BlockingMesh:
     packet = _blocking(ExperimentMesh.packet)
     letter = _blocking(ExperimentMesh.letter)
     job = _blocking(ExperimentMesh.job)
+    answer = _blocking(ExperimentMesh.answer)
     is_right = _blocking(ExperimentMesh.is_right)
     was_damaged = _blocking(ExperimentMesh.was_damaged)
     problems = _blocking(ExperimentMesh.problems)

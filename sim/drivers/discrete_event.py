@@ -25,6 +25,7 @@ from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
 from sim.drivers.mesh_operator import MeshOperator
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
+from sim.drivers.service_callers import ServiceCallers
 from sim.drivers.service_client import ServiceClient
 from sim.drivers.sky_operator import SkyOperator
 from sim.engine.blob_flows import BlobFlows
@@ -32,6 +33,7 @@ from sim.engine.planned_links import is_predictable
 from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
 from sim.history.log import HistoryLog
+from sim.history.operations import DISK_LOSSES
 from sim.invariants.overtime import await_work
 from sim.invariants.packets import packets_so_far
 from sim.lazy_world import LazyWorld
@@ -116,7 +118,8 @@ class NodeMesh:
         self._setting = setting
         self._census = _census_of(world, setting, mode)
         self._log = SampleLog(scenario.start)
-        self._services = ServiceClient(world)
+        self.service_callers = ServiceCallers(world, self.history)
+        self._services = ServiceClient(world, self.service_callers)
         self._traffic = _traffic_of(world, scenario)
         self._out: set[str] = set()
         self.job_client = JobClient(world)
@@ -189,6 +192,8 @@ class NodeMesh:
         if self._log.awaits_convergence and isinstance(action, LifecycleAction):
             self._log.observe(self._census.take(self.now), self.now)
         if self._clients:
+            if action.__struct_config__.tag in DISK_LOSSES:
+                self.service_callers.read_all()
             self._clients.before_action(action)
         return perform(action) or ""
 
@@ -355,6 +360,7 @@ class NodeMesh:
         if self.users:
             self.users.final_reads()
         if self._clients:
+            self.service_callers.read_all(final=True)
             self._clients.check_promises()
         self.world.check_liveness()
         if self.users and self.world.checker:

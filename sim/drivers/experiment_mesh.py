@@ -37,6 +37,7 @@ from sim.outcomes.outcome import (
     PacketOutcome,
     PairContacts,
 )
+from sim.outcomes.service_answers import ServiceOutcome
 from sim.scenario.actions import (
     ACTIONS,
     DURATION_FIELDS,
@@ -182,7 +183,7 @@ class ExperimentMesh(MeshObserver):
                 start. Otherwise it is performed now, or an outage after its `warning`.
 
         Returns:
-            The id of the packet, letter or job that the action created now, or "".
+            The id of the packet, letter, job or call to a service that was created now, or "".
 
         Raises:
             ScenarioError: If a scenario file with this entry would be refused, or `at` has passed.
@@ -535,6 +536,18 @@ class ExperimentMesh(MeshObserver):
         """
         _find(self._mesh.recorder.jobs, name, "job", "`submit`")
         return await self._mesh.job(JobId(name))
+
+    async def answer(self, name: str) -> ServiceOutcome:
+        """Return the outcome so far of a call to a service: its code, ledger and guardians.
+
+        Args:
+            name: The id that `do` returned for `ask-service`, `show-service` or `stop-service`.
+
+        Raises:
+            ScenarioError: If no call has this id.
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        return _find(self._modelled("answer").service_callers.outcomes, name, "call", "`do`")
 
     def is_right(self, result: Arrival) -> bool:
         """Return whether a result is what its program makes of the shard's inputs, or of the file.

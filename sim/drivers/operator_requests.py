@@ -78,7 +78,14 @@ def _serve(action: Serve, seed: int, id_of: Callable[[str], NodeId]) -> ActionRe
     turn, program = modelled_service_turn(seed, action)
     spec = msgpack.encode(replace(turn, placement=placement_of(action, id_of)))
     every_s = parse_duration(action.every) / SECOND
-    body = StartService(action.name, spec, every_s, action.turns, tolerates_name=True)
+    body = StartService(
+        action.name,
+        spec,
+        every_s,
+        action.turns,
+        tolerates_name=True,
+        guardians=action.guardians,
+    )
     request = ClientRequest(action.source, body, f"`serve` of {action.name}")
     return ActionRequests([request], (program,))
 

@@ -25,6 +25,7 @@ from sim.outcomes.recorder import job_outcome
 from sim.outcomes.workflows import workflow_outcome
 from sim.scenario.actions import (
     Action,
+    AskServiceAction,
     Kill,
     NodeSelector,
     Ping,
@@ -32,6 +33,7 @@ from sim.scenario.actions import (
     PublishSky,
     Restart,
     Send,
+    ShowServiceAction,
     Standing,
     Submit,
 )
@@ -45,7 +47,7 @@ from sim.scenario.topology import Topology
 from sim.scenario.wfformat import inputs_of, read_workflow
 from sim.world import World
 
-UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish)
+UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish, AskServiceAction, ShowServiceAction)
 """The actions left out of a run's timeline, because they are numerous and have outcomes."""
 
 _OWN_MODULES = (

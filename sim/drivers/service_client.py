@@ -12,25 +12,34 @@ from meshd.core.operator_requests import StartService
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Duration
 from sim.drivers.operator_requests import post_requests
+from sim.drivers.service_callers import ServiceCallers
 from sim.engine.repeated_bytes import Content
 from sim.engine.requests import ClientRequest
 from sim.scenario.actions import (
     Announce,
+    AskServiceAction,
     Serve,
+    ShowServiceAction,
+    StopServiceAction,
 )
 from sim.scenario.node_selection import as_names
+from sim.scenario.workload import modelled_service_turn
 from sim.world import World
 
 
 class ServiceClient:
-    """Performs the timeline actions `serve` and `announce`."""
+    """Performs the timeline actions `serve` and `announce`, and the calls to services."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, callers: ServiceCallers) -> None:
         self._world = world
+        self._callers = callers
         self._service_nodes: set[str] = set()
         """Names of the nodes at which `serve` actions have started services."""
         self.table: dict[type, Callable[[Any], str | None]] = {
             Serve: self._serve,
+            AskServiceAction: callers.perform,
+            ShowServiceAction: callers.perform,
+            StopServiceAction: callers.perform,
             Announce: partial(post_requests, world),
         }
         """The handler of each action type that the client can perform."""
@@ -45,7 +54,11 @@ class ServiceClient:
         world.introduce(world.host(action.source), nodes)
         if node := world.host(action.source).node:
             world.recorder.turns.read(action.source, node)
-        post_requests(world, action)
+        watcher = None
+        if (action.guardians or 1) > 1:
+            world.recorder.ledgers.add_service(modelled_service_turn(world.seed, action)[0])
+            watcher = self._callers.watch_start(action.name)
+        post_requests(world, action, watcher)
         self._service_nodes.add(action.source)
 
     def _service_turns(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from meshd.scheduler.jobs.guarded.record import stored_records
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import IdKind, is_task, parse_id
 from meshd.scheduler.jobs.services import SERVICE_ROW
@@ -26,7 +27,7 @@ class DiskLoss:
     stale_jobs: frozenset[JobId]
     """The jobs of which the node has an older state again."""
     stale_services: frozenset[str]
-    """The services that went back to an earlier turn, and therefore run turns again."""
+    """The services that went back to an earlier turn, by name or by the id of their group."""
     unguarded_jobs: frozenset[JobId] = frozenset()
     """The jobs that have no other voting guardian in the state that the disk now has."""
 
@@ -42,6 +43,9 @@ class DiskLoss:
             key for key in (*rows, *returned) if key.startswith(SERVICE_ROW.prefix) and key in after
         )
         services = frozenset(key.removeprefix(SERVICE_ROW.prefix) for key in stale)
+        groups = stored_records(before.items())
+        restored = stored_records(after.items())
+        services |= {group for group in restored if restored[group] != groups.get(group)}
         stale_jobs = (jobs & jobs_in(after)) | jobs_in(returned)
         led = (job for job in stale_jobs if JOB_ROW.prefix + job in after)
         unguarded = frozenset(job for job in led if set(raft_state_in(after, job).voters) <= {node})

@@ -288,6 +288,12 @@ class HostWorkers(ModelledWorkers):
         self._observe(self.host, event, self._simulator.now)
         send(self.host, event)
 
+    def _result(self, shard: RunShard, took_ns: Duration, code: str) -> ShardFinished:
+        finished = super()._result(shard, took_ns, code)
+        if finished.output is not None:
+            self._simulator.recorder.ledgers.on_output(shard, finished.output)
+        return finished
+
     def replace_store(self) -> None:
         """Give the host an empty blob store, as after the loss of its disk."""
         self._blobs = self.host.blobs = self.host.blobs.emptied()

@@ -39,7 +39,13 @@ REPEAT_MIN_NS = 10 * MILLISECOND
 REPEAT_MAX_NS = 10 * SECOND
 """Longest delay before a request is repeated."""
 
-JOINING_CODES = ("no-candidates", "unknown-node", "starts-too-late", "pass-too-short")
+JOINING_CODES = (
+    "no-candidates",
+    "unknown-node",
+    "starts-too-late",
+    "pass-too-short",
+    "too-few-guardians",
+)
 """The codes of the refusals that can end when a node hears of more nodes."""
 
 UNDECIDED_CODES = ("time-out", "outcome-unknown", "not-durable")

@@ -28,6 +28,7 @@ These kinds of seeds are special:
 - 4,000,000 to 4,999,999: a wiped node that meets peers with an outdated state.
 - 5,000,000 to 5,999,999: silences of 1 to 10 s, which must not stop the long shards that are
   running.
+- 6,000,000 to 6,999,999: a service with guardians, under partitions and lost disks.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ from sim.fuzz.applications import application_actions
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LostDiskScenario
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
@@ -141,6 +143,10 @@ def _generate_without_removal(seed: int) -> GeneratedScenario:
         faults = Counter[str]()
         silent = silence_scenario(random_stream(seed, "silences"), f"swarm-{seed}", faults)
         return GeneratedScenario(seed, silent, "silences", faults)
+    if seed in LEDGER_SEEDS:
+        faults = Counter[str]()
+        ledger = ledger_scenario(random_stream(seed, "ledgers"), f"swarm-{seed}", faults)
+        return GeneratedScenario(seed, ledger, "ledger", faults)
     if seed in CHAIN_SEEDS:
         chain = ChainScenario(random_stream(seed, "chains"))
         draw = chain.reruns if seed % 2 else chain.one_job

@@ -39,6 +39,7 @@ from sim.invariants.energy import EnergyConservation
 from sim.invariants.files import FileKeeping
 from sim.invariants.following import FollowedOutputs
 from sim.invariants.gaps import QuietGaps
+from sim.invariants.guarded_services import GuardedServiceSafety
 from sim.invariants.health import HealthReports
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
@@ -106,6 +107,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     PublishedOutputs,
     FollowedOutputs,
     ServiceContinuity,
+    GuardedServiceSafety,
     StandingResults,
     StandingOutcomes,
     FinalRevocations,

@@ -16,6 +16,7 @@ from protocols.types import SECOND, Cid, JobId
 from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
+from sim.invariants.guarded_services import is_beyond_promise
 from sim.invariants.invariant import require
 from sim.invariants.stuck_jobs import StuckJobs
 from sim.invariants.waivers import Waiver, waive
@@ -114,6 +115,10 @@ class Leftovers:
         going = [service.name for service in node.services.view() if not service.row.stopped]
         if going and not waive(self._reached, Waiver.LOST_SERVICE, "results" in host.waived):
             self._require_none(going, "a service completes all its turns", host)
+        for group in (group for group in node.guarded.view() if group.is_active):
+            is_lost = is_beyond_promise(group, self._simulator.disk_faults, self._gone)
+            is_excused = waive(self._reached, Waiver.LOST_SERVICE, is_lost)
+            require(is_excused, "a service completes all its turns", host.name, group.committed)
         shards = [lease for lease in node.scheduler.runner.held if not self._is_stuck(lease[0])]
         self._require_none(shards, "no shard is held forever", host)
         awaited = list(node.scheduler.sink.expected)
@@ -150,6 +155,7 @@ def roots_of(node: Node) -> Counter[Cid]:
     roots += ([cid] for cid in node.recovery.pins())
     roots.append([each.listed.cid for each in node.sky.held()])
     roots += (each.row.spec.cids for each in node.services.view() if not each.row.stopped)
+    roots += (group.held_blobs for group in node.guarded.view())
     return Counter(cid for cids in roots for cid in dict.fromkeys(cids))
 
 

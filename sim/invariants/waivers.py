@@ -39,7 +39,7 @@ class Waiver(StrEnum):
     LOST_RESULTS = "lost-results"
     """Results may be missing, because the disk that had stored them was lost or restored."""
     LOST_SERVICE = "lost-service"
-    """A service may stall or repeat a turn, because the node that manages it lost its state."""
+    """A service may stall or repeat a turn, because its node or its guardians lost its state."""
     LOST_MODEL = "lost-model"
     """A model may vanish or return, because the node that served or stopped it lost its state."""
     LOST_LETTERS = "lost-letters"

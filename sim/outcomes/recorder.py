@@ -37,6 +37,7 @@ from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.archived_jobs import recorded_job
 from sim.engine.host import Host
+from sim.engine.modelled_ledgers import ModelledLedgers
 from sim.engine.requests import UNDECIDED_CODES, RequestLog
 from sim.outcomes.outcome import (
     Arrival,
@@ -98,6 +99,7 @@ class OutcomeRecorder:
         """The log of crashes and restarts, as (time, "kill" or "restart", node name)."""
         self.runs = ShardRunLog()
         self.turns = TurnCounter()
+        self.ledgers = ModelledLedgers()
         self.notes: Counter[str] = Counter()
         self.swallowed: set[PacketId] = set()
         """Packets that a black-hole node accepted and dropped."""

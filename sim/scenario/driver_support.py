@@ -7,6 +7,7 @@ from typing import get_args
 from sim.scenario.actions import (
     Action,
     ApplicationAction,
+    AskServiceAction,
     Backup,
     Behave,
     Bootstrap,
@@ -35,7 +36,9 @@ from sim.scenario.actions import (
     Rollback,
     Settled,
     ShareCpu,
+    ShowServiceAction,
     Slow,
+    StopServiceAction,
     Submit,
     Swallow,
     Tell,
@@ -76,6 +79,10 @@ _HEAP_ONLY: dict[type[Action], str] = {
     Behave: _LIE,
     Tell: _LIE,
     **dict.fromkeys(get_args(ApplicationAction), f"it does not model programs or workers{_HEAP}"),
+    **dict.fromkeys(
+        (AskServiceAction, ShowServiceAction, StopServiceAction),
+        f"reading a ledger needs modelled workers{_HEAP}",
+    ),
     Settled: f"invariants need to read the state of modelled nodes{_HEAP}",
 }
 """The action types that only the heap driver supports, each with the reason to report."""

@@ -33,6 +33,7 @@ from sim.engine.modelled_shards import (
     URGENT_MARK,
     VARYING,
     filter_command,
+    task_command,
 )
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
@@ -282,7 +283,7 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, RepeatedByt
     turn = JobSpec(
         serve.name,
         "onnx",
-        (ShardSpec(),),
+        (ShardSpec(command=task_command(serve.state_bytes, 0) if serve.state_bytes else ()),),
         model=cid_of_compacted(program),
         estimate_s=serve.estimate_s,
     )

@@ -28,6 +28,7 @@ LINE = {
 JOB = {"do": "submit", "from": "a", "to": "c", "shards": 2, "estimate_s": 3}
 MODEL = {"do": "serve-model", "from": "a", "on": "b"}
 STANDING = {"do": "standing", "from": "a", "on": "b*", "estimate_s": 0.5}
+LEDGER = {"do": "serve", "from": "a", "guardians": 3, "estimate_s": 0.1}
 ENDS = {"from": "a", "to": "c"}
 B = {"nodes": "b"}
 BRIEFLY = {"nodes": "b*", "for": "2s"}
@@ -56,6 +57,10 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "remove": [JOB, {"do": "cancel"}, {"do": "remove"}],
     "retry": [JOB, {"do": "cancel", "job": "job-1"}, {"do": "retry"}],
     "serve": [{"do": "serve", "from": "a", "every": "1s"}],
+    **{
+        word: [LEDGER, {"do": word, "from": "c"}]
+        for word in ("ask-service", "show-service", "stop-service")
+    },
     "standing": [STANDING],
     "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],
     "publish-sky": [{"do": "publish-sky", "from": "London", "stations": "Paris"}],

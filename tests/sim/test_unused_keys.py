@@ -49,7 +49,11 @@ ALWAYS_USED = {
     "cancel": "job",
     "retry": "job lost",
     "remove": "job outputs",
-    "serve": "name turns every estimate_s program_bytes on region sunlit labels operator spread",
+    "serve": "name turns every estimate_s state_bytes guardians"
+    " program_bytes on region sunlit labels operator spread",
+    "ask-service": "name wait id",
+    "show-service": "name wait",
+    "stop-service": "name wait",
     "publish": "name size_bytes urgent",
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"
     " release",

@@ -16,6 +16,7 @@ from sim.engine.random_streams import random_stream
 from sim.fuzz.campaign import CampaignResult
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
@@ -41,7 +42,7 @@ def _range(start: int, stop: int) -> range:
 _CLUSTER_RESTORES = CLUSTER_FIRST_SEED + RESTORES_FIRST_SEED
 
 KINDS = (
-    Kind("plain", _range(0, RESTORES_FIRST_SEED), 1 / 4),
+    Kind("plain", _range(0, RESTORES_FIRST_SEED), 1 / 5),
     Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 6),
     Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 6),
     Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 6),
@@ -49,6 +50,7 @@ KINDS = (
     Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 20),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
+    Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 20),
 )
 
 

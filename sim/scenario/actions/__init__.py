@@ -63,6 +63,12 @@ from sim.scenario.actions.operations import (
     Start,
     Undrain,
 )
+from sim.scenario.actions.service_calls import (
+    AskServiceAction,
+    ServiceAction,
+    ShowServiceAction,
+    StopServiceAction,
+)
 from sim.scenario.actions.workload import (
     Cancel,
     Infer,
@@ -83,6 +89,7 @@ from sim.scenario.actions.workload import (
 
 __all__ = [
     "Announce",
+    "AskServiceAction",
     "Backup",
     "Behave",
     "Bootstrap",
@@ -125,13 +132,16 @@ __all__ = [
     "Send",
     "Serve",
     "ServeModel",
+    "ServiceAction",
     "Settled",
     "ShareCpu",
+    "ShowServiceAction",
     "Skew",
     "Slow",
     "Standing",
     "Start",
     "StopModel",
+    "StopServiceAction",
     "Submit",
     "Swallow",
     "Tell",
@@ -148,6 +158,9 @@ Action: TypeAlias = (
     | Retry
     | Remove
     | Serve
+    | AskServiceAction
+    | ShowServiceAction
+    | StopServiceAction
     | Publish
     | Standing
     | OpenStream

@@ -228,6 +228,10 @@ class Serve(PlacedAction, frozen=True, kw_only=True, tag="serve"):
     """Run time of one turn on a node of speed 1, in seconds."""
     program_bytes: BlobSize = 1_000
     """Size of the service's program."""
+    state_bytes: Annotated[int, Meta(ge=64, le=16_000_000)] | UnsetType = UNSET
+    """Size of the service's state; 64 by default."""
+    guardians: Literal[1, 3, 5, 7] | UnsetType = UNSET
+    """Number of nodes that replicate the state. With 3 or more, the service outlives `from`."""
 
 
 class Publish(TimedAction, frozen=True, kw_only=True, tag="publish"):

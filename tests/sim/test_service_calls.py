@@ -1,0 +1,55 @@
+"""Tests of the simulated clients of services with guardians, and of the swarm's seeds with them."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.fuzz.ledgers import LEDGER_SEEDS
+from sim.fuzz.seed_run import run_seed
+from sim.scenario.errors import ScenarioError
+from tests.sim.script_bodies import run
+
+TRIANGLE = {
+    "members": ["a", "b", "c"],
+    "contacts": [],
+    "cables": [{"between": list(pair)} for pair in ("ab", "bc", "ca")],
+    "duration": "10s",
+    "timeline": [{"do": "serve", "at": "2s", "from": "a", "guardians": 3, "estimate_s": 0.1}],
+}
+
+
+@pytest.mark.long
+def test_any_node_asks_shows_and_stops_a_ledger(tmp_path):
+    body = """
+        async def call(verb, source, **keys):
+            name = await mesh.do(f"{verb}-service", source=source, **keys)
+            assert (await mesh.answer(name)).code == "pending"
+            await mesh.run_for(1)
+            return await mesh.answer(name)
+
+        await mesh.run_until(4)
+        assert (await call("ask", "b", id="x")).entries == ("x",)
+        assert (await call("ask", "a")).entries == ("x", "call-2")
+        assert (await call("ask", "c", id="x")).entries == ("x",)
+        shown = await call("show", "c")
+        assert (shown.entries, shown.leader) == (("x", "call-2"), "a")
+        assert shown.is_current and 5 < shown.stored_s < 6
+        assert (await call("stop", "b")).is_stopped
+        assert (await call("ask", "c")).code == "not-running"
+        await mesh.do("destroy", nodes="*")
+    """
+    assert run(tmp_path, body, **TRIANGLE).counters["service_turns"] == 3
+
+
+def test_an_unknown_call_is_named(tmp_path):
+    with pytest.raises(ScenarioError, match="no call has the id 'x'"):
+        run(tmp_path, "await mesh.answer('x')")
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", LEDGER_SEEDS[:8])
+def test_a_seed_with_a_ledger_keeps_every_promise(seed):
+    result = run_seed(seed)
+    assert result.details == ""
+    assert "lost-service" not in result.waivers
