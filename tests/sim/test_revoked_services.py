@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from meshd.core import RecordsLoaded
 from protocols.certificate import Revocations
 from protocols.types import SECOND
 from sim.drivers.service_client import start_service
 from sim.scenario.actions import Serve
 from sim.scenario.workload import modelled_service_turn
+from tests.scheduler.jobs.guarded_jobs import full_mesh
+from tests.scheduler.jobs.service_groups import groups, serve
 from tests.sim.operator_statements import ONE, operator_says, serial_of
 from tests.sim.sample_worlds import cabled
 
@@ -27,3 +31,12 @@ def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> Non
     world.restart("a")
     world.run_for(5 * SECOND)
     assert [service.row for service in world.node("a").services.view()] == [before.row]
+
+
+@pytest.mark.long
+def test_the_guardians_of_a_revoked_node_stop_its_service() -> None:
+    world = serve(full_mesh(operators=1))
+    revocation = operator_says(world, Revocations((serial_of(world.host("a")),)))
+    world.inject(world.host("b"), RecordsLoaded((revocation,)))
+    world.run_for(15 * SECOND)
+    assert [groups(world)[name].reason for name in "bc"] == ["revoked", "revoked"]

@@ -14,6 +14,7 @@ from protocols.features import may_know_service, service_features
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.service import SERVICE_CALL_PORT, ServiceCall, ServiceReply
 from protocols.types import MINUTE, SECOND
+from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.world import World
 from tests.orbits.contacts.skies import NOON
@@ -158,3 +159,19 @@ def test_one_short_feature_advertises_any_number_of_services():
     assert len(feature) < 80 and all(may_know_service([feature], name) for name in names)
     assert not may_know_service(service_features(["x"]), "y")
     assert not may_know_service(["services.?"], "x")
+
+
+def test_a_request_that_fails_its_turns_stays_failed_and_the_service_goes_on(world, monkeypatch):
+    result = ModelledWorkers._result
+
+    def failing(self, shard, took_ns, code):
+        return result(self, shard, took_ns, "wall-limit" if "bad" in shard.command else code)
+
+    start(world, "a")
+    first = ask(world, "e", "1")
+    with monkeypatch.context() as patch:
+        patch.setattr(ModelledWorkers, "_result", failing)
+        assert ask(world, "e", "2", text="bad").code == "wall-limit"
+    world.destroy("a")
+    assert ask(world, "e", "2", text="bad").code == "wall-limit"
+    assert ask(world, "e", "3").turn > first.turn
