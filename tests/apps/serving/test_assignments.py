@@ -129,3 +129,17 @@ def test_a_quota_admits_its_rate_of_each_client_and_returns_the_wait() -> None:
     assert waits.count(0) == 10 + 50  # the bucket, and five seconds
     assert waits[10] == 90 * MILLISECOND
     assert quota.admit(B, 5 * SECOND) == 0
+
+
+def test_an_assigner_that_calls_itself_settled_would_change_nothing() -> None:
+    sky = coverage_with(a=(0, 100), b=(0, 300), c=(200, 400), d=(280, 500))
+    for keeps_standbys, slow in ((False, ""), (False, "d"), (True, "")):
+        assigner = ReplicaAssigner("", [0], keeps_standbys=keeps_standbys)
+        settled = 0
+        for second in range(600):
+            before = list(assigner.assignments)
+            is_settled = assigner.is_settled(sky, second * SECOND)
+            follow(assigner, sky, range(second, second + 1), slow)
+            assert not is_settled or assigner.assignments == before
+            settled += is_settled
+        assert settled > 50
