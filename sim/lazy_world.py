@@ -178,6 +178,8 @@ class LazyWorld(World):
         """The indices of the hosts whose queues are due for a review."""
         self._with_applications: dict[int, Host] = {}
         """The hosts that have started applications, by index. They stay whole."""
+        self._reach: dict[tuple[int, int], tuple[int, frozenset[int]]] = {}
+        """The latest result of `_within_hops` and its second, by (host index, hops)."""
         self._layout = layout_of(self.lattice.shells)
         self.call_after(ROUND_NS, self._call_the_roll)
 
@@ -392,9 +394,20 @@ class LazyWorld(World):
         """Return whether a node's gossip would reach a host through the live satellites."""
         if not self.medium.is_connected(host.index, author.index):
             return False
-        first = self._satellite_peers(author)
-        relays = self.fleet.within_hops(first, NEIGHBOURHOOD_HOPS - 2, self.now)
-        return not set(self._satellite_peers(host)).isdisjoint(relays)
+        relays = self._within_hops(author, NEIGHBOURHOOD_HOPS - 1)
+        return not relays.isdisjoint(self._within_hops(host, 1))
+
+    def _within_hops(self, host: Host, hops: int) -> frozenset[int]:
+        """Return the satellites within some hops of a host, searching at most once a second.
+
+        A station has thousands, and every node with applications asks for them.
+        """
+        key = host.index, hops
+        second = self.now // SECOND
+        if key not in self._reach or self._reach[key][0] != second:
+            sites = self.fleet.within_hops(self._satellite_peers(host), hops - 1, self.now)
+            self._reach[key] = second, frozenset(sites)
+        return self._reach[key][1]
 
     def _show_queue(self, host: Host) -> None:
         """Give the beacon of a long queue to the nearest idle satellite, which may then steal."""
