@@ -12,7 +12,7 @@ aside until it can. Each later version is tried together with all before it, so 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +36,7 @@ from meshd.orbits.contacts import (
 from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.contacts.plan_builder import sky_of, update_plan
 from meshd.orbits.contacts.trajectory import STEP_NS
+from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.sky import Sky
 from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
 from meshd.orbits.sky.elements import Elements
@@ -364,13 +365,20 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
     source = by(given.get("rules", SKY_RULES))
     if source.loaded and config.bookings:  # no release with earlier rules has bookings
         loaded = load_bookings(config.bookings, source.loaded, source.policy)
-        return PlanSource(loaded.sky, source.policy, loaded)
+        return _with_setting_warnings(PlanSource(loaded.sky, source.policy, loaded), given)
     versions = [source]
     for rules in range(SKY_RULES - 1, 0, -1) if both_rules and "rules" not in given else ():
         with suppress(InputError):  # if these rules reject the files, no daemon can be using them
             if (earlier := by(rules)).ids != versions[0].ids:
                 versions.insert(0, earlier)
-    return replace(source, earlier_rules=tuple(versions[:-1]))
+    return _with_setting_warnings(replace(source, earlier_rules=tuple(versions[:-1])), given)
+
+
+def _with_setting_warnings(source: PlanSource, given: Iterable[str]) -> PlanSource:
+    """Add a warning for each of the given link settings that has no effect."""
+    assert source.loaded is not None
+    use = SettingUse(source.sky, source.policy, adds_stations=True)  # A version may add some.
+    return replace(source, loaded=source.loaded.with_cautions(use.warnings(given)))
 
 
 def isl_policy_of(config: Config) -> str:

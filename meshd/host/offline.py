@@ -31,6 +31,7 @@ from meshd.orbits.contacts.plan_diff import diff_plans
 from meshd.orbits.contacts.plan_file import NAME, decode_plan, encode_plan
 from meshd.orbits.contacts.shell_detection import FittedShell, structure_of
 from meshd.orbits.contacts.starvation import can_starve, starvation_warnings
+from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.kernels import PACKAGE
 from meshd.orbits.sky import Sky, format_time, parse_time
@@ -82,6 +83,10 @@ class OfflineSource:
     """Link rules that override the defaults, each as KEY=VALUE."""
     bookings: Sequence[str] | None = None
     """Paths of files of booked passes, to which their stations are then restricted."""
+    adds_stations: bool = False
+    """Whether the caller adds stations later, so that settings of ground links have an effect."""
+    unchecked: Sequence[str] = ()
+    """Link settings that get no warning, because the caller has set them or uses them itself."""
 
     @property
     def name(self) -> str:
@@ -106,8 +111,8 @@ class OfflineSource:
         now = MissionClock().now()
         rules = rules_of(self.link or ())
         if self.plan:
-            if unused := sorted(rules.keys() - {"routing"}):
-                print_warning(f"link rule {unused[0]} changes nothing: --plan has fixed contacts")
+            for unused in sorted(rules.keys() - {"routing"}):
+                print_warning(f"link rule {unused} changes nothing: --plan has fixed contacts")
             with working("reading the plan"):
                 text = read_user_text(Path(self.plan))
                 imported = (read_hdtn if is_hdtn(text) else read_ion)(text, now)
@@ -128,6 +133,8 @@ class OfflineSource:
         loaded = replace(loaded, sky=sky)
         if self.bookings:
             loaded = load_bookings(self.bookings, loaded, policy)
+        use = SettingUse(loaded.sky, policy, self.adds_stations)
+        loaded = loaded.with_cautions(use.warnings(sorted(rules.keys() - self.unchecked)))
         return kind(names, first_instant(sky, now), loaded, policy)
 
     def load(self, rules: int) -> LoadedSky:
@@ -464,7 +471,7 @@ def offline_topology(
     span = begin, begin + links_span(period[1])
     policy = policy_with(sky, chosen)
     loaded = loaded.during(*span)
-    warnings = loaded.warnings(begin)
+    warnings = [*loaded.warnings(begin), *SettingUse(sky, policy).warnings(chosen)]
     for line in warnings:
         print_warning(line)
     measure = _measure_lattice if policy.isl == "lattice" else _measure_plan

@@ -37,6 +37,9 @@ from protocols.errors import InputError
 from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
 from sim.cli.judge import grade_placement
 
+PAIRING = ("terminals", "isl_range_min_km", "tick_ns", "rules")
+"""Link settings that +Grid ignores, but that the policies graded beside it follow."""
+
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
 """Ground stations that exchange packets if `--stations` is not given."""
 
@@ -120,7 +123,8 @@ def grade(
     settings = link or []
     given = with_user_functions(rules_of(settings))
     shared = [rule for rule in settings if "isl" in given or "step_ns" not in rules_of([rule])]
-    context = OfflineSource(preset, catalog, None, shared).open(split_places(stations or [CITIES]))
+    source = OfflineSource(preset, catalog, None, shared, unchecked=PAIRING if policies else ())
+    context = source.open(split_places(stations or [CITIES]))
     assert context.loaded is not None and context.policy is not None
     sky = context.loaded.sky
     length = parse_duration(duration)

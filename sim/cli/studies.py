@@ -172,7 +172,8 @@ def open_options(options: dict[str, Any], places: Sequence[str], duration: str) 
     if "plan" not in options and bool(options["constellation"]) == bool(options["catalog"]):
         raise InputError("usage", "give one of --constellation and --catalog")
     names = ("constellation", "catalog", "plan", "link")
-    source = OfflineSource(**{name: options.get(name) or None for name in names})
+    given: dict[str, Any] = {name: options.get(name) or None for name in names}
+    source = OfflineSource(**given, adds_stations=not places)  # Such a study chooses its own.
     stations = split_places(options.get("stations"))
     return open_study(source, (*places, *stations), options["at"], duration)
 

@@ -88,7 +88,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     size_bytes = parse_bytes(options["size"])
     rate_bps = None if options["rate"] is None else parse_rate(options["rate"])
     names = ("constellation", "catalog", "plan", "link")
-    source = OfflineSource(**{name: options[name] or None for name in names})
+    given: dict[str, Any] = {name: options[name] or None for name in names}
+    source = OfflineSource(**given)
     if all(options[name] in (None, (), []) for name in names[:3]):
         source = replace(source, constellation=DEFAULT_CONSTELLATION)
     study = open_transfer(source, (options["source"], options["target"]), options["at"], rate_bps)

@@ -1,7 +1,8 @@
 """Warnings about the keys of a scenario that have no effect in combination with its other keys.
 
 `RULES` lists each such combination. A key that is refused in a combination is not listed, and a key
-that has its default value gets no warning.
+that has its default value gets no warning. The settings of the link policy are checked by
+`SettingUse`, as they are for commands.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from meshd.orbits.contacts import LinkPolicy
+from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.sky import Sky
 from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
@@ -42,6 +44,15 @@ class KeyUse:
         """Return whether the run may have an action of one of these types, as any script may."""
         actions = (*self.scenario.jobs, *self.scenario.timeline)
         return bool(self.scenario.script) or any(isinstance(each, kinds) for each in actions)
+
+    def why_link_unused(self, key: str) -> str:
+        """Return why a key of the link policy has no effect, or "" for any other key."""
+        table, _, name = key.partition(".")
+        if table != "link" or self.sky is None or self.policy is None:
+            return ""
+        # A model is served over a place on the ground, which need not be a station.
+        is_served = name in ("min_elevation_deg", "ground_range_max_km") and self.may_do(ServeModel)
+        return SettingUse(self.sky, self.policy, adds_stations=is_served).why_unused(name)
 
     @property
     def isl(self) -> str:
@@ -108,59 +119,7 @@ RULES = (
         lambda use: use.scenario.members and not use.scenario.contacts,
         "members without contacts have no site, and so no radiation",
     ),
-    Rule(
-        "node.ground_slots link.ground link.antennas link.ground_rate_bps link.uplink_rate_bps"
-        " link.downlink_rate_bps",
-        lambda use: not use.has_stations,
-        "the scenario has no stations",
-    ),
-    Rule(
-        "link.terrestrial_rate_bps",
-        lambda use: use.sky and len(use.sky.stations) < 2,
-        "the scenario has fewer than two stations",
-    ),
-    Rule(
-        "link.ground_rate_bps",
-        lambda use: use.scenario.link.uplink_rate_bps and use.scenario.link.downlink_rate_bps,
-        "link.uplink_rate_bps and link.downlink_rate_bps replace it",
-    ),
-    Rule(
-        "link.terminals link.cross_plane_latitude_max_deg link.grazing_altitude_km"
-        " link.isl_range_max_km link.isl_range_min_km link.slew_max_deg_s link.sun_exclusion_deg"
-        " link.acquisition_ns link.isl_rate_bps link.isl_full_rate_km",
-        lambda use: use.isl == "none",
-        'with isl = "none", the satellites have no lasers',
-    ),
-    Rule(
-        "link.min_elevation_deg link.ground_range_max_km",
-        lambda use: not use.has_stations and not use.may_do(ServeModel),
-        "the scenario has no stations",
-    ),
-    Rule(
-        "link.min_elevation_deg",
-        lambda use: use.scenario.link.ground_range_max_km,
-        "link.ground_range_max_km replaces it",
-    ),
-    Rule(
-        "link.antennas",
-        lambda use: use.policy and use.policy.ground == "all",
-        'with ground = "all", a station links to every satellite in view',
-    ),
-    Rule(
-        "link.terminals link.isl_range_min_km",
-        lambda use: use.isl in ("plus-grid", "listed"),
-        "the link policies plus-grid and listed have fixed pairs of satellites",
-    ),
-    Rule(
-        "link.rules",
-        lambda use: use.scenario.constellation and use.isl not in ("fitted", "nearest"),
-        "the versions differ only for catalogues and for the link policies fitted and nearest",
-    ),
-    Rule(
-        "link.age_margin",
-        lambda use: use.sky and use.sky.satellites.epochs() is None,
-        "the orbits of this constellation do not age",
-    ),
+    Rule("node.ground_slots", lambda use: not use.has_stations, "the scenario has no stations"),
     Rule(
         "node.start_charge node.start_temperature_k",
         lambda use: use.scenario.node.craft == "none",
@@ -249,7 +208,7 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
     for where, key, table in _given_keys(scenario, "", ""):
         use = KeyUse(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))
-        if reason := next(reasons, ""):
+        if reason := next(reasons, "") or use.why_link_unused(key):
             yield f"{where} has no effect: {reason}"
 
 

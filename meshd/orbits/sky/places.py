@@ -31,12 +31,11 @@ def place_in(sky: Sky, place: str) -> int | GroundStation:
         if int(place) < sky.n_sites:
             return int(place)
         raise NotFound("unknown-site", f"no node {place}: this sky has 0 to {sky.n_sites - 1}")
-    try:
-        return sky.index_of(place)
-    except NotFound:
-        if parse_point(place):
-            return point_of(place)
-        station = _city(place, sky)
+    if (known := sky.find_site(place)) is not None:
+        return known
+    if parse_point(place):
+        return point_of(place)
+    station = _city(place, sky)
     if sky.wiring is not None:
         near = [(great_circle_km(station, own), site) for site, own in enumerate(sky.stations)]
         distance_km, site = min(near, default=(NEAR_KM, 0))

@@ -142,11 +142,15 @@ class Sky:
         Raises:
             NotFound: "unknown-site" if there is no such site; the message suggests similar names.
         """
-        site = _find(fold(name), self._index, self.shells)
-        site = self._by_alias(name) if site is None else site
+        site = self.find_site(name)
         if site is None:
             raise not_found("unknown-site", "site", name, self.suggested_names())
         return site
+
+    def find_site(self, name: str) -> int | None:
+        """Return the same index as `index_of`, or None without a slow search for similar names."""
+        site = _find(fold(name), self._index, self.shells)
+        return self._by_alias(name) if site is None else site
 
     def has_satellite(self, name: str) -> bool:
         """Return whether a satellite has this name, ignoring case and accents."""

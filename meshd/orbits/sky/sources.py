@@ -62,6 +62,10 @@ class LoadedSky:
         )
         return LoadedSky(sky, (*self.refused, *unused), self.cautions)
 
+    def with_cautions(self, lines: Sequence[str]) -> LoadedSky:
+        """Return a copy that also has these warnings."""
+        return replace(self, cautions=(*self.cautions, *lines))
+
     def newest(self) -> LoadedSky:
         """Return a copy that keeps only the newest element set of each satellite."""
         return self.during((1 << 63) - 2, (1 << 63) - 1)

@@ -85,7 +85,7 @@ def open_transfer(
             other = "--plan" if source.plan else f"--link {min(rates & rules.keys())}"
             raise InputError("bad-options", f"--rate and {other} both set link rates: remove one")
         rate_rules = [f"{name}={rate_bps!r}" for name in sorted(rates)]
-        source = replace(source, link=[*(source.link or ()), *rate_rules])
+        source = replace(source, link=[*(source.link or ()), *rate_rules], unchecked=sorted(rates))
     if source.constellation and "isl" not in rules and _suits_lattice(source):
         source = replace(source, link=[*(source.link or ()), "isl=lattice"])
     study = open_study(source, ends, at, f"{SPAN_MAX_NS // DAY}d", allow_lattice=True)
