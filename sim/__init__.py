@@ -4,7 +4,8 @@ A scenario (`scenario`) describes a mesh, a workload and faults. `experiment` ru
 three `drivers`; the fastest of them builds a `world` from the discrete-event `engine`. During such
 a run, `faults` injects failures and `invariants` checks correctness. `outcomes` records what
 happened, `report` writes it to a folder, and `results` loads that folder for analysis.
-`Simulation` lets a notebook or a learning agent step a mesh in its own process.
+`Simulation` lets a notebook or a learning agent step a mesh in its own process, and
+`PredictedSky` gives a constellation's positions and graphs without any node.
 
 `sweep` repeats a scenario over parameters and seeds, and `fuzz` generates random scenarios.
 `benchmarks` compares meshd's algorithms with alternatives, and `research` studies constellations.
@@ -17,11 +18,16 @@ from typing import TYPE_CHECKING
 import meshd  # noqa: F401 (it finds the modules of earlier releases)
 
 if TYPE_CHECKING:
+    from sim.predicted_sky import PredictedSky as PredictedSky
     from sim.simulation import Simulation as Simulation
 else:
 
     def __getattr__(name: str) -> object:
-        """Import `Simulation` on first use, so that commands which do not need it start quickly."""
+        """Import a class on first use, so that commands which do not need it start quickly."""
+        if name == "PredictedSky":
+            from sim.predicted_sky import PredictedSky
+
+            return PredictedSky
         if name != "Simulation":
             raise AttributeError(f"module 'sim' has no attribute {name!r}")
         from sim.simulation import Simulation

@@ -20,6 +20,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.base.names import fold, not_found
 from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.contact_list import Contact as Contact
+from meshd.orbits.contacts.open_links import OpenLinks
 from meshd.orbits.contacts.terrestrial import FibreLightTimes
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
 from meshd.orbits.sky.booked_passes import BookedPasses
@@ -250,25 +251,22 @@ class ContactPlan:
         """Return the indices, into the plan's arrays, of the contacts that are active at `at`."""
         return np.flatnonzero((self.begin <= at) & (at < self.finish))
 
+    def open_links(self, at: Instant) -> OpenLinks:
+        """Return the contacts that are active at `at`, with their light times then."""
+        rows = self.open_rows(at)
+        a = self.a[rows].astype(np.int64)
+        b = self.b[rows].astype(np.int64)
+        pairs = zip(a.tolist(), b.tolist(), strict=True)
+        delay_ns = np.array([self.light_time_ns(one, other, at) for one, other in pairs], np.int64)
+        return OpenLinks(a, b, delay_ns, self.rate_bps[rows], self.back_bps[rows])
+
     def snapshot(self, at: Instant) -> Any:
         """Return the topology at an instant as a `networkx.Graph`.
 
         Its nodes are site names, with the attributes `kind` and `site` (the index). Its edges are
-        the active contacts, with the attributes `delay_ns` and `rate_bps`.
+        the active contacts, with the lengths, delays and rates of `OpenLinks` as attributes.
         """
-        import networkx  # imported late: this takes ten times as long as a route search
-
-        graph = networkx.Graph(at=at)
-        for site, (name, kind) in enumerate(zip(self.names, self.kinds, strict=True)):
-            graph.add_node(name, kind=kind, site=site)
-        for row in self.open_rows(at).tolist():
-            a = int(self.a[row])
-            b = int(self.b[row])
-            rate = float(self.rate_bps[row])
-            graph.add_edge(
-                self.names[a], self.names[b], delay_ns=self.light_time_ns(a, b, at), rate_bps=rate
-            )
-        return graph
+        return self.open_links(at).graph(range(self.n_sites), self.names, self.kinds, at)
 
     def next_change(self, site: int, at: Instant) -> Instant | None:
         """Return the first instant after `at` at which a site's contact starts or ends, or None."""

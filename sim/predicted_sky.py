@@ -1,0 +1,320 @@
+"""`PredictedSky`, the positions, contacts, routes and graphs of a constellation, without nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import fields
+from datetime import UTC, datetime, timedelta
+from functools import cached_property, lru_cache, partial
+from math import nan
+from numbers import Integral, Real
+from operator import attrgetter
+from os import PathLike
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
+
+import numpy as np
+
+from meshd.host.offline import LatticeContext, OfflineContext, OfflineSource
+from meshd.orbits.contacts.open_links import OpenLinks
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky.places import place_in, site_in
+from meshd.orbits.sky.sources import LoadedSky
+from meshd.orbits.sky.stations import to_fixed
+from meshd.orbits.sky.timescale import FloatArray, IntArray, format_time, parse_time
+from meshd.queries.answer import (
+    ROUTE_WINDOW_NS,
+    LinkAnswer,
+    RouteAnswer,
+    RouteLeg,
+    parse_period,
+    plan_links,
+)
+from meshd.queries.query import RouteQuery
+from meshd.queries.snapshots import lattice_links, possible_links, sites_within
+from protocols.errors import InputError
+from protocols.types import MICROSECOND, SECOND, Instant
+
+if TYPE_CHECKING:
+    import networkx as nx
+    from pandas import DataFrame
+    from scipy.sparse import csr_array
+
+    from sim.scenario.topology import Topology
+
+GRAPH_LINKS_MAX = 1_000_000
+"""Maximum number of links in a networkx graph, which needs about 500 bytes for each."""
+
+When: TypeAlias = float | timedelta | datetime | str | None
+"""An instant: a time after the start, a `datetime` with a zone, or text as `--at` takes it."""
+
+Texts: TypeAlias = str | PathLike[str] | Iterable[str | PathLike[str]]
+"""One value of a repeatable option, or several."""
+
+Weight: TypeAlias = Literal["delay_ms", "length_km", "rate_bps"]
+"""The quantities that a matrix of links can hold."""
+
+
+class PredictedSky:
+    """A constellation whose positions, links and routes are computed on request, without nodes.
+
+        sky = sim.PredictedSky("starlink-1", stations=["London", "Tokyo"])
+        graph = sky.graph(at=60)
+
+    Each method's `at` is a number of seconds or a `timedelta` after `start`, a `datetime` with a
+    zone, or text such as "+20m". The default is `start`. Invalid arguments raise `InputError`, and
+    unknown names `NotFound`.
+
+    Args:
+        constellation: A preset or a constellation code, as for `--constellation`.
+        stations: Cities, coordinates or files of stations, as for `--stations`.
+        link: The settings of `--link`, as a dictionary or as "KEY=VALUE" texts.
+        catalog: Files of orbital elements or ephemerides, instead of `constellation`.
+        bookings: Files of booked passes.
+        start: The instant from which times count. By default it is now, as for the commands.
+    """
+
+    def __init__(
+        self,
+        constellation: str | None = None,
+        stations: Texts = (),
+        link: Mapping[str, Any] | Texts = (),
+        *,
+        catalog: Texts = (),
+        bookings: Texts = (),
+        start: datetime | str | None = None,
+    ) -> None:
+        files = _texts(catalog)
+        if bool(constellation) == bool(files):
+            raise InputError("usage", 'give a constellation such as "iridium", or else `catalog`')
+        if isinstance(link, Mapping):
+            link = [f"{key}={_setting_text(value)}" for key, value in link.items()]
+        source = OfflineSource(constellation, files, link=_texts(link), bookings=_texts(bookings))
+        context = source.open(_texts(stations), allow_lattice=True)
+        zero = _instant_of(start, context.now)
+        self._attach(context, zero - zero % MICROSECOND)
+        self.warnings: tuple[str, ...] = tuple(context.report_source(zero, SECOND)["warnings"])
+        """The warnings about the orbits and the settings, which are also printed."""
+
+    def _attach(self, context: OfflineContext, zero: Instant) -> None:
+        assert context.loaded is not None and context.policy is not None
+        self._context = context
+        self._sky = context.loaded.sky
+        self._policy = context.policy
+        self._zero = zero
+        self._predictor = lru_cache(1)(context.predictor)
+
+    def __repr__(self) -> str:
+        sizes = f"satellites: {self.n_satellites:,}, stations: {len(self.stations):,}"
+        return f"<PredictedSky from {format_time(self._zero)}, {self._policy.name}, {sizes}>"
+
+    @property
+    def names(self) -> Sequence[str]:
+        """The satellites and then the stations, in the order of the rows of all arrays."""
+        return self._sky.names
+
+    @property
+    def n_satellites(self) -> int:
+        """The number of satellites, which is also the row of the first station."""
+        return self._sky.n_satellites
+
+    @property
+    def stations(self) -> tuple[str, ...]:
+        """The names of the ground stations."""
+        return tuple(station.name for station in self._sky.stations)
+
+    @property
+    def start(self) -> datetime:
+        """The instant from which times count, in UTC."""
+        return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=self._zero // MICROSECOND)
+
+    def index(self, name: str) -> int:
+        """Return the row of a satellite or a station, which may be named as in a command."""
+        site = place_in(self._sky, str(name))
+        return site if isinstance(site, int) else site_in(self._sky, name)
+
+    def positions(
+        self, at: When = None, *, frame: Literal["earth", "inertial"] = "earth"
+    ) -> FloatArray:
+        """Return the positions of all sites in km, of shape (sites, 3), with NaN if one is unknown.
+
+        Args:
+            frame: `earth` is Earth-fixed (ECEF), and `inertial` is the frame of SGP4 (TEME).
+        """
+        _check_choice("frame", frame, ("earth", "inertial"))
+        instants = np.array([self._instant(at)])
+        inertial, _ = self._sky.states_at(instants)
+        return np.asarray((to_fixed(inertial, instants) if frame == "earth" else inertial)[0])
+
+    def graph(
+        self, at: When = None, *, possible: bool = False, around: str | None = None, hops: int = 1
+    ) -> nx.Graph:
+        """Return the links of an instant as a new `networkx.Graph` of the sites' names.
+
+        Nodes have `kind` and `site`, their row. Edges have `length_km`, `delay_ms`, `delay_ns`,
+        `rate_bps` and `back_bps`. On a ground link, the last two are the downlink and the uplink.
+
+        Args:
+            possible: Include every link within the geometric limits, such as range, line of sight
+                and elevation, whether or not a terminal or an antenna serves it.
+            around: Keep only the sites that are at most `hops` links away from this one.
+
+        Raises:
+            InputError: "graph-too-large" above `GRAPH_LINKS_MAX` links.
+        """
+        if not isinstance(hops, Integral) or hops < 0 or (around is None and hops != 1):
+            raise InputError("usage", "`hops` must be a whole number from 0, and needs `around`")
+        instant = self._instant(at)
+        links_of = self._links_at(instant, possible)
+        if around is None:
+            sites = np.arange(self._sky.n_sites)
+        else:
+            sites = sites_within(links_of, self.index(around), hops)
+        links = links_of(sites).touching(sites, ends=2)
+        if links.a.size > GRAPH_LINKS_MAX:
+            message = f"the graph has {links.a.size:,} links, and the limit is {GRAPH_LINKS_MAX:,}"
+            advice = "use `matrix`, or `around` with fewer `hops`"
+            raise InputError("graph-too-large", f"{message}: {advice}")
+        return links.graph(sites.tolist(), self.names, self._sky.kinds, instant)
+
+    def matrix(
+        self, at: When = None, *, weight: Weight = "delay_ms", possible: bool = False
+    ) -> csr_array:
+        """Return the links of `graph` as a sparse adjacency matrix, for `scipy.sparse.csgraph`.
+
+        The entry [i, j] is the `weight` of the link from `names[i]` to `names[j]`.
+        """
+        from scipy.sparse import csr_array  # imported late, because a graph does not need it
+
+        _check_choice("weight", weight, get_args(Weight))
+        count = self._sky.n_sites
+        links = self._links_at(self._instant(at), possible)(np.arange(count))
+        there = getattr(links, weight)
+        back = links.back_bps if weight == "rate_bps" else there
+        ends = np.hstack([[links.a, links.b], [links.b, links.a]]).astype(np.int32)
+        return csr_array((np.concatenate([there, back]), tuple(ends)), shape=(count, count))
+
+    def contacts(
+        self, duration: float | timedelta | str, at: When = None, *, of: str | None = None
+    ) -> DataFrame:
+        """Return the contacts of a period, clipped to it, as a pandas DataFrame.
+
+        The columns are `a`, `b`, `begin` and `finish` (UTC), `duration_s`, `range_begin_km`,
+        `range_finish_km`, `rate_bps` from `a` to `b`, and `back_bps`.
+
+        Args:
+            duration: The length of the period that begins at `at`, in seconds if it is a number.
+            of: The only site whose contacts to list. A lattice requires it.
+        """
+        from sim.outcomes.run_tables import import_pandas  # imports much of the simulator
+
+        pandas = import_pandas()
+        begin = self._instant(at)
+        end = begin + parse_period(_duration_text(duration))
+        self._check_covers(end - 1)
+        if of is not None:
+            rows = self._context.links(self.names[self.index(of)], begin, end)
+        elif self._context.is_lattice:
+            raise InputError("usage", "a lattice lists the contacts of one site: add of=NAME")
+        else:
+            rows = plan_links(self._context.plan(begin, end), None, begin, end)
+        header = [field.name for field in fields(LinkAnswer)]
+        table = pandas.DataFrame(map(attrgetter(*header), rows), columns=header)
+        return table.assign(
+            begin=pandas.to_datetime(table.begin, utc=True),
+            finish=pandas.to_datetime(table.finish, utc=True),
+            back_bps=[row.back_bps or row.rate_bps for row in rows],
+        )
+
+    def route(
+        self,
+        source: str,
+        target: str,
+        at: When = None,
+        *,
+        by: Literal["delay", "hops", "energy"] = "delay",
+    ) -> RouteAnswer:
+        """Return the route of `meshd route`, with its `path`, `legs`, `one_way_ms` and `rtt_ms`.
+
+        Raises:
+            MeshError: "no-route", with the physical reason, if the sites are not connected then.
+        """
+        _check_choice("by", by, ("delay", "hops", "energy"))
+        ends = self.index(source), self.index(target)
+        begin = self._instant(at)
+        predictor = self._predictor(begin, ROUTE_WINDOW_NS)
+        answer = predictor.route(ends, (begin, begin + ROUTE_WINDOW_NS), RouteQuery(by=by)).answer
+        answer["path"] = tuple(answer["path"])
+        answer["legs"] = tuple(RouteLeg(leg.pop("from"), **leg) for leg in answer["legs"])
+        answer["rtt_ms"] = nan if answer["rtt_ms"] is None else answer["rtt_ms"]
+        return RouteAnswer(*(answer[field.name.rstrip("_")] for field in fields(RouteAnswer)))
+
+    @cached_property
+    def _lattice(self) -> Lattice:
+        return self._context.lattice()
+
+    def _links_at(self, at: Instant, possible: bool) -> Callable[[IntArray], OpenLinks]:
+        """Return a function that lists the links of some sites at an instant."""
+        if possible:
+            return possible_links(self._sky, self._policy, at).touching
+        if self._context.is_lattice:
+            return partial(lattice_links, self._lattice, at)
+        return self._context.plan(at, at + 1).open_links(at).touching
+
+    def _instant(self, at: When) -> Instant:
+        instant = _instant_of(at, self._zero)
+        self._check_covers(instant)
+        return instant
+
+    def _check_covers(self, at: Instant) -> None:
+        """Raise InputError "bad-time" if nothing can be predicted for an instant."""
+        if abs(at) >= 2**63:
+            message = "the time is not in the years 1678 to 2261"
+            raise InputError("bad-time", f"{message}: a number counts seconds from the start")
+
+
+class RunSky(PredictedSky):
+    """The sky that is in effect at an instant of a run, which is the default of `at`."""
+
+    def __init__(self, topology: Topology, start: Instant, now: Instant) -> None:
+        sky = topology.sky_at(now)
+        assert sky is not None
+        kind = LatticeContext if topology.lattice else OfflineContext
+        self._attach(kind((), now, LoadedSky(sky), topology.policy), start)
+        self._topology = topology
+        self.warnings = topology.warnings
+
+    def _instant(self, at: When) -> Instant:
+        return self._context.now if at is None else super()._instant(at)
+
+    def _check_covers(self, at: Instant) -> None:
+        super()._check_covers(at)
+        if self._topology.sky_at(max(at, 0)) is not self._sky:
+            message = f"another version of the sky is in effect at {format_time(at)}"
+            raise InputError("bad-time", f"{message}: read `sky` when the run is at that time")
+
+
+def _texts(given: Texts) -> list[str]:
+    return [str(given)] if isinstance(given, str | PathLike) else [str(each) for each in given]
+
+
+def _check_choice(name: str, value: str, choices: Sequence[str]) -> None:
+    if value not in choices:
+        raise InputError("usage", f"`{name}` must be one of {', '.join(choices)}, not {value!r}")
+
+
+def _setting_text(value: object) -> str:
+    return _duration_text(value) if isinstance(value, timedelta) else str(value)
+
+
+def _duration_text(value: object) -> str:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    return f"{float(seconds):.9f}s" if isinstance(seconds, Real) else str(seconds)
+
+
+def _instant_of(at: When, zero: Instant) -> Instant:
+    if at is None:
+        return zero
+    if isinstance(at, datetime | str):
+        return parse_time(str(at), zero)
+    text = _duration_text(at)
+    return parse_time(text if text.startswith("-") else f"+{text}", zero)

@@ -1,0 +1,146 @@
+"""`PredictedSky` agrees with the commands, with brute force and with a running mesh."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from itertools import combinations
+from typing import Any
+
+import networkx as nx
+import numpy as np
+import pytest
+
+from meshd.host.offline import OfflineSource, offline_routes
+from meshd.queries import snapshots
+from meshd.queries.answer import route_json
+from meshd.queries.query import RouteQuery
+from protocols.errors import MeshError
+from sim import PredictedSky, predicted_sky
+
+NOON = "2026-03-20T12:00:00Z"
+SHELL = "D:2000:55:96/8/1"
+CITIES = ("London", "Tokyo")
+POLICIES = ("plus-grid", "nearest", "lattice")
+
+
+def sky_with(**link: Any) -> PredictedSky:
+    return PredictedSky(SHELL, CITIES, link, start=NOON)
+
+
+@pytest.mark.parametrize("isl", POLICIES)
+def test_graph_matrix_positions_and_contacts_agree(isl: str) -> None:
+    sky = sky_with(isl=isl, uplink_rate_bps=1e6)
+    graph = sky.graph(77)
+    positions = sky.positions(77)
+    for a, b, km in graph.edges(data="length_km"):
+        away = positions[sky.index(a)] - positions[sky.index(b)]
+        assert km == pytest.approx(np.linalg.norm(away), abs=0.001)
+    assert (sky.matrix(77).toarray() == nx.to_numpy_array(graph, weight="delay_ms")).all()
+    rates = sky.matrix(77, weight="rate_bps")
+    assert (set(rates[96:].data), set(rates[:, 96:].data)) == ({1e6}, {10e9})
+    at = sky.start + timedelta(seconds=77)
+    for name in ("London", sky.names[5]):
+        table = sky.contacts("3m", of=name)
+        rows = table[(table.begin <= at) & (at < table.finish)]
+        assert {*rows.a, *rows.b} == {name, *graph[name]}
+
+
+@pytest.mark.parametrize("isl", POLICIES)
+def test_route_is_that_of_the_command(isl: str) -> None:
+    source = OfflineSource(SHELL, link=[f"isl={isl}"])
+    (found,) = offline_routes([CITIES], (), [source], RouteQuery(at=NOON))
+    assert route_json(sky_with(isl=isl).route(*CITIES)).items() <= found.answer.items()
+
+
+@pytest.mark.parametrize("isl", POLICIES)
+def test_neighbourhood_is_the_ego_graph_of_networkx(isl: str) -> None:
+    sky = sky_with(isl=isl)
+    for hops in (0, 2, 10**9):
+        expected = nx.ego_graph(sky.graph(), "London", hops)
+        assert nx.utils.graphs_equal(sky.graph(around="london", hops=hops), expected)
+
+
+@pytest.mark.parametrize("range_km", [10, 4_000, 50_000])
+def test_possible_lasers_are_those_of_brute_force(range_km: float) -> None:
+    sky = sky_with(isl_range_max_km=range_km)
+    positions = sky.positions(10)
+    expected = {
+        (sky.names[a], sky.names[b])
+        for a, b in combinations(range(96), 2)
+        if np.linalg.norm(positions[a] - positions[b]) <= range_km
+        and np.linalg.norm(positions[a] + positions[b]) / 2 >= 6_378.137 + 80
+    }
+    graph = sky.graph(10, possible=True)
+    graph.remove_nodes_from(CITIES)
+    assert set(graph.edges) == expected
+
+
+@pytest.mark.parametrize(
+    "link",
+    [
+        {"isl": "lattice"},
+        {"ground": "highest", "isl_full_rate_km": 1_000, "terrestrial_rate_bps": 1e9},
+        {"isl": "nearest", "acquisition": timedelta(seconds=20), "terminals": 2},
+        {"cross_plane_latitude_max_deg": 30},
+    ],
+)
+def test_every_planned_link_is_possible(link: dict[str, Any]) -> None:
+    sky = sky_with(**link)
+    possible = sky.graph(40, possible=True)
+    for a, b, values in sky.graph(40).edges(data=True):
+        assert possible[a][b] == pytest.approx(values)
+    assert set(possible["London"]) - {"Tokyo"} == set(sky_with().graph(40)["London"])
+
+
+def test_all_forms_of_a_time_mean_the_same() -> None:
+    sky = sky_with()
+    forms = np.int64(60), timedelta(minutes=1), datetime(2026, 3, 20, 12, 1, tzinfo=UTC), "+1m"
+    for at in forms:
+        assert (sky.positions(at) == sky.positions(60.0)).all()
+    assert sky.positions(-600)[-1] == pytest.approx(sky.positions()[-1])
+    assert sky.positions(frame="inertial")[-1] != pytest.approx(sky.positions()[-1])
+
+
+def test_sky_without_links_gives_empty_results() -> None:
+    sky = PredictedSky(SHELL, link="isl=none")
+    assert (sky.graph().size(), sky.matrix().nnz, len(sky.contacts(60))) == (0, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("call", "code"),
+    [
+        (PredictedSky, "usage"),
+        (lambda: sky_with(terminal=3), "bad-policy"),
+        (lambda: sky_with().graph(hops=2), "usage"),
+        (lambda: sky_with().graph(around="Paris"), "unknown-site"),
+        (lambda: sky_with().graph(datetime.fromisoformat("2026-03-20T12:00")), "bad-time"),
+        (lambda: sky_with().graph(9e9), "bad-time"),
+        (lambda: sky_with().matrix(weight="km"), "usage"),
+        (lambda: sky_with().contacts(0), "bad-duration"),
+        (lambda: sky_with(isl="lattice").contacts(60), "usage"),
+        (lambda: sky_with(isl="none").route(*CITIES), "no-route"),
+        (lambda: PredictedSky("odc-1m").graph(possible=True), "graph-too-large"),
+    ],
+)
+def test_request_without_an_answer_is_refused(call: Callable[[], object], code: str) -> None:
+    with pytest.raises(MeshError) as caught:
+        call()
+    assert caught.value.code == code
+
+
+def test_too_many_links_are_refused_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(predicted_sky, "GRAPH_LINKS_MAX", 100)
+    monkeypatch.setattr(snapshots, "CONTACTS_MAX", 100)
+    with pytest.raises(MeshError, match="use `matrix`"):
+        sky_with().graph()
+    with pytest.raises(MeshError, match="lower isl_range_max_km"):
+        sky_with().matrix(possible=True)
+
+
+@pytest.mark.long
+def test_million_gives_positions_routes_and_neighbourhoods() -> None:
+    sky = PredictedSky("spacex-odc", CITIES, start=NOON)
+    assert sky.positions().shape == (sky.n_satellites + 2, 3)
+    path = sky.route(*CITIES).path
+    assert nx.is_path(sky.graph(around=path[2], hops=2), path[:5])
