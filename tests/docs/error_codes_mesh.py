@@ -511,6 +511,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The contact plan would exceed its size limit.",
             "Shorten the time window.",
         ),
+        "graph-too-large": (
+            "A graph or matrix of `PredictedSky` would have too many links.",
+            "Ask for a neighbourhood, a shorter laser range or a smaller constellation.",
+        ),
         "empty-plan": (
             "The contact plan has no usable contact.",
             "Check the file: each contact needs a duration, a rate and a range.",

@@ -187,6 +187,7 @@ CONSTELLATIONS = (
     ),
     Limit("size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"),
     Limit("calls that a saved `Simulation` can repeat", "sim.drivers:CALLS_MAX"),
+    Limit("links in a graph of `PredictedSky`", "sim:GRAPH_LINKS_MAX", "", "graph-too-large"),
     Limit("scenarios whose plans are kept for episodes", "sim:TOPOLOGIES_MAX"),
     Limit(
         "size of a transfer in a script",

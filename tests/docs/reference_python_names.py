@@ -73,6 +73,11 @@ SECTIONS = {
             "report": "what `Simulation.report` returns",
         },
     ),
+    "A sky without nodes": (
+        "See [Positions and graphs in Python](../research/graphs.md).",
+        ("sim:PredictedSky",),
+        {"route": "what `PredictedSky.route` returns", "route_leg": "an item of a route's `legs`"},
+    ),
     "Results": ("See [From run to paper](../research/paper.md).", ("sim.results:",), {}),
     "Your own rules": (
         "See [Your own algorithms](../research/own-algorithms.md).",

@@ -57,6 +57,8 @@ HANDED = {
     "node_link": "sim.outcomes.node_state:ObservedLink",
     "run_result": "sim.outcomes.result:RunResult",
     "report": "sim.simulation:NotebookReport",
+    "route": "meshd.queries.answer:RouteAnswer",
+    "route_leg": "meshd.queries.answer:RouteLeg",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",
     "routing_view": "meshd.routing.own_rule:RoutingView",
     "hop": "meshd.routing.rule_instance:HopReport",
@@ -195,6 +197,7 @@ def _parse_arguments(text: str) -> tuple[list[str], set[str], set[str], set[str]
 
 
 def _exported() -> Iterator[str]:
+    yield "sim:PredictedSky"
     yield "sim:Simulation"
     for name in EXPORTING:
         module = import_module(name)
