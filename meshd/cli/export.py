@@ -117,7 +117,7 @@ def export(
         return
     if json:
         head = {"format": format_, "output": output, "contacts": contacts.n_contacts}
-        about["warnings"] += [*unused, *warnings]
+        about["warnings"] += [*unused, *context.laser_warnings, *warnings]
         print_json({**head, **written, **about})
     else:
         size = format_bytes(written.pop("bytes"))

@@ -26,7 +26,7 @@ from meshd.host.adapters.user_files import expand_station_files, read_user_text,
 from meshd.host.jobfiles.content import Content
 from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
 from meshd.orbits.contacts.link_policy import routing_of
-from meshd.orbits.contacts.plan_builder import check_plannable
+from meshd.orbits.contacts.plan_builder import check_plannable, unusable_laser_warnings
 from meshd.orbits.contacts.plan_diff import diff_plans
 from meshd.orbits.contacts.plan_file import NAME, decode_plan, encode_plan
 from meshd.orbits.contacts.shell_detection import FittedShell, structure_of
@@ -180,6 +180,8 @@ class OfflineContext:
     """The constellation's link policy, or None for an imported plan."""
     imported: ImportedPlan | None = field(default=None, repr=False)
     """The contact plan read from `--plan`, or None for a constellation."""
+    laser_warnings: list[str] = field(default_factory=list, repr=False, compare=False)
+    """The warning about unusable laser links, once a predicted plan has caused one."""
 
     is_lattice: ClassVar[bool] = False
     """Whether links follow from the policy `lattice`, so that there is no contact plan."""
@@ -223,12 +225,19 @@ class OfflineContext:
         """
         if self.imported is None:
             assert self.loaded is not None and self.policy is not None
-            return _build(self.loaded.sky, self.policy, start, end)
+            return self._report_lasers(_build(self.loaded.sky, self.policy, start, end))
         plan = self.imported.plan
         if start >= plan.end:
             message = f"the plan has no contacts then: its last ends at {format_time(plan.end)}"
             raise InputError("bad-window", message)
         return plan if plan.start <= start else replace(plan, start=start, cache={})
+
+    def _report_lasers(self, plan: ContactPlan) -> ContactPlan:
+        """Return a plan unchanged, and print a warning for the first that has unusable lasers."""
+        for line in () if self.laser_warnings else unusable_laser_warnings(plan):
+            self.laser_warnings.append(line)
+            print_warning(line)
+        return plan
 
     def check(self, query: RouteQuery) -> None:
         """Refuse a query before any work is done, if this source can never answer it."""
@@ -249,8 +258,11 @@ class OfflineContext:
         """List the contacts of the named site that overlap [start, end)."""
         if self.loaded is None or self.policy is None:
             return plan_links(self.plan(start, end), name, start, end)
+        sky = self.loaded.sky
         with working("predicting contacts") as advance:
-            return predict_links(self.loaded.sky, self.policy, name, (start, end), advance)
+            predict = partial(predict_links, sky, self.policy, name, (start, end), advance)
+            # The plans for a station have no lasers to check.
+            return predict(self._report_lasers) if sky.has_satellite(name) else predict()
 
     def check_passes(self, length: Duration) -> None:
         """Raise MeshError if following every satellite for `length` would exhaust the memory."""
@@ -347,12 +359,14 @@ def offline_links(
     end = context.end_of(begin, length)
     about = context.report_source(begin, length)
     about["warnings"] += context.report_starvation(begin, length)
+    rows = context.links(name, begin, end)
+    about["warnings"] += context.laser_warnings
     now = format_time(context.now)
     return {
         "node": name,
         "from": format_time(begin),
         "until": format_time(end),
-        "links": [link_json(row, name, now) for row in context.links(name, begin, end)],
+        "links": [link_json(row, name, now) for row in rows],
         **about,
     }
 
@@ -385,7 +399,10 @@ def offline_routes(
         if abs(context.now - first) < HOUR:  # Both are the current time, read a moment apart.
             context = replace(context, now=first)
         start = context.at(query.at)
-        about = {"sky": source.name, **context.report_source(start, query.window_ns())}
+        about: dict[str, Any] = {
+            "sky": source.name,
+            **context.report_source(start, query.window_ns()),
+        }
         predict = cache(partial(context.predictor, start))  # All pairs share each contact plan.
         for number in range(len(pairs)):
             names = context.names[2 * number], context.names[2 * number + 1]
@@ -397,7 +414,8 @@ def offline_routes(
                 answer = {"from": names[0], "to": names[1], "at": format_time(start), "path": []}
                 answer["why"] = error.message
                 timelines = None
-            found.append(FoundRoute({**answer, **about}, timelines))
+            warnings = [*about["warnings"], *context.laser_warnings]
+            found.append(FoundRoute({**answer, **about, "warnings": warnings}, timelines))
     return found
 
 
@@ -486,7 +504,7 @@ def offline_topology(
         "strays": sky.n_satellites - sum(shell.satellites for shell in shells),
         **measured,
         "fitted_shells": [asdict(shell) for shell in shells],
-        "warnings": warnings,
+        "warnings": [*warnings, *measured.get("warnings", ())],
         "refused": [asdict(item) for item in loaded.refused],
     }
 
@@ -525,6 +543,9 @@ def _measure_plan(asked: _Topology) -> tuple[Sequence[FittedShell], dict[str, An
                 "moved": len(changes.moved_ns),
                 "moved_median_s": median(changes.moved_ns) / SECOND if changes.moved_ns else None,
             }
+    measured["warnings"] = unusable_laser_warnings(plan)
+    for line in measured["warnings"]:
+        print_warning(line)
     if out is not None:
         write_atomically(out, packed, 0o644)
     return structure.shells, measured

@@ -25,7 +25,7 @@ from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky import GroundStation, Sky
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, zenith
-from protocols.errors import InputError, NotFound
+from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 from sim.research.inputs import (
     cells_of,
@@ -256,12 +256,7 @@ def stations_of(demand: Demand, sky: Sky) -> list[GroundStation]:
     cities = {fold(city.name): city.station for city in largest_cities(CITIES_MAX)}
     stations = []
     for name in demand.names:
-        try:
-            place = place_in(sky, name)
-        except NotFound:
-            if fold(name) not in cities:
-                raise
-            place = cities[fold(name)]
+        place = place_in(sky, name, fallback=cities.get(fold(name)))
         if not isinstance(place, int):
             stations.append(place)
     return list(dict.fromkeys(stations))

@@ -27,6 +27,7 @@ from meshd.orbits.contacts import (
 )
 from meshd.orbits.contacts.booking_check import with_bookings
 from meshd.orbits.contacts.link_policy import routing_of
+from meshd.orbits.contacts.plan_builder import unusable_laser_warnings
 from meshd.orbits.contacts.starvation import starvation_warnings
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.orbits.sky.presets import stacking_warnings
@@ -324,6 +325,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     has_files = scenario.catalog or scenario.bookings
     warnings = tuple(loaded.warnings(scenario.start)) if has_files else stacked
     warnings += tuple(starvation_warnings(plan, policy, 'ground = "fair" in [link]'))
+    warnings += tuple(unusable_laser_warnings(plan))
     own = tuple(kinds[name] for name in names)
     return Topology(
         names, own, plan, sky, policy, folder=folder, warnings=warnings, lattice=lattice

@@ -51,8 +51,9 @@ from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.propagate import PropagationFailure, Sgp4
 from meshd.orbits.sky.sky import Sky
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import InputError
-from protocols.types import Duration, Instant
+from protocols.types import HOUR, Duration, Instant
 
 SELECTING = ("fitted", "nearest", "own")
 """The laser policies whose pairs of satellites change over time. The others have fixed pairs."""
@@ -65,6 +66,9 @@ NO_PLAN = (
 
 _BUILDER = "builder"  # of a plan, in its cache
 """The key in `ContactPlan.cache` under which a plan keeps its `PlanBuilder`."""
+
+_LOW_ORBIT_NS = 2 * HOUR
+"""Time that covers a low orbit. In less, a fixed link between planes may merely await its turn."""
 
 _PAIRS_AT_ONCE = 100_000
 """Number of (satellite, station) pairs that are searched for passes in one batch."""
@@ -232,6 +236,44 @@ def laser_counts(plan: ContactPlan, instants: Sequence[Instant]) -> LaserCounts 
     if builder.policy.isl in SELECTING:
         return LaserCounts(mean_open(builder.selected.begin, builder.selected.finish), usable)
     return LaserCounts(builder.laser_pairs().a.size, usable)
+
+
+def unusable_laser_warnings(plan: ContactPlan) -> list[str]:
+    """Return a warning if laser links that a user has asked for have no contact in a whole plan."""
+    builder = _builder_of(plan)
+    if builder is None or not (expected := _expected_pairs(builder)).size:
+        return []
+    n = builder.sky.n_satellites
+    linked = (plan.a.astype(np.int64) * n + plan.b)[plan.b < n]
+    missing = np.setdiff1d(expected, linked)
+    if not missing.size:
+        return []
+    a, b = divmod(int(missing[0]), n)
+    return [
+        f"{builder.policy.name} requests laser links that are never usable from "
+        f"{format_time(plan.start)} to {format_time(plan.end)} ({missing.size:,} found, such as "
+        f"{plan.names[a]} to {plan.names[b]}): they are out of sight, beyond a limit, or not kept "
+        "long enough to be acquired; choose other pairs, or change the link settings"
+    ]
+
+
+def _expected_pairs(builder: PlanBuilder) -> IntArray:
+    """Return the keys of the laser pairs that a user would expect to link in a plan's window.
+
+    These are the pairs of a user's function, and fixed pairs if their range or slew is limited.
+    `fitted` and `nearest` select only pairs that can link.
+    """
+    policy = builder.policy
+    start, end = builder.window
+    if policy.isl == "own":
+        pair, begin, finish = builder.selected
+        return np.unique(pair[(start < finish) & (begin + policy.acquisition_ns < end)])
+    is_limited = policy.isl_range_max_km is not None or policy.slew_max_deg_s is not None
+    if policy.isl in SELECTING or not is_limited:
+        return NO_INTERVALS.pair
+    pairs = builder.laser_pairs()
+    keys: IntArray = pairs.a * builder.sky.n_satellites + pairs.b
+    return keys if end - start >= _LOW_ORBIT_NS else keys[~pairs.cross]
 
 
 def _builder_of(plan: ContactPlan) -> PlanBuilder | None:

@@ -17,14 +17,14 @@ NEAR_KM = 50.0
 """Distance within which a city resolves to an existing station of a Hypatia constellation."""
 
 
-def place_in(sky: Sky, place: str) -> int | GroundStation:
+def place_in(sky: Sky, place: str, fallback: GroundStation | None = None) -> int | GroundStation:
     """Resolve a place to the index of an existing site, or to a new ground station to add.
 
     In a Hypatia constellation, `place` may also be a node number, or the usual name of a city that
     Hypatia spells differently (`Saint Petersburg`, `New York`).
 
     Raises:
-        NotFound: "unknown-site" if nothing matches.
+        NotFound: "unknown-site" if nothing matches, and there is no `fallback` to return.
         InputError: "bad-station" for invalid coordinates.
     """
     if sky.wiring is not None and place.isascii() and place.isdigit() and len(place) < 8:
@@ -35,7 +35,13 @@ def place_in(sky: Sky, place: str) -> int | GroundStation:
         return known
     if parse_point(place):
         return point_of(place)
-    station = _city(place, sky)
+    try:
+        station = find_city(place)
+    except NotFound:
+        if fallback is not None:
+            return fallback
+        names = [*(row[0] for row in CITIES), *sky.suggested_names()]
+        raise not_found("unknown-site", "satellite or city", place, names) from None
     if sky.wiring is not None:
         near = [(great_circle_km(station, own), site) for site, own in enumerate(sky.stations)]
         distance_km, site = min(near, default=(NEAR_KM, 0))
@@ -106,11 +112,3 @@ def first_instant(sky: Sky, now: Instant) -> Instant:
     """Return the default time of a query: `now`, or the epoch of a Hypatia constellation."""
     epochs = sky.satellites.epochs()
     return now if sky.wiring is None or epochs is None else int(epochs[0])
-
-
-def _city(place: str, sky: Sky) -> GroundStation:
-    try:
-        return find_city(place)
-    except NotFound:
-        known = [*(row[0] for row in CITIES), *sky.suggested_names()]
-        raise not_found("unknown-site", "satellite or city", place, known) from None

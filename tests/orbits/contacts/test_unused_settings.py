@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import difflib
+from pathlib import Path
 
 import pytest
 
 from meshd.daemon.planner import plan_source_of
 from meshd.host.config import Config
-from meshd.host.offline import OfflineSource, offline_topology
+from meshd.host.offline import OfflineSource, offline_links, offline_topology
 from meshd.orbits.sky.walker import WALKER_EPOCH
 from protocols.types import MINUTE
+from sim import Simulation
 
 SHELL = "D:8000:53:12/3/1"
+RING = "D:1000:53:12/1/0"
+NOON = "2026-01-01T12:00:00Z"
 
 
 def warnings_of(source: OfflineSource, places: list[str]) -> list[str]:
@@ -59,3 +63,37 @@ def test_a_daemon_and_the_topology_command_give_the_same_warning() -> None:
 def test_valid_stations_cost_no_spelling_hints(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(difflib, "get_close_matches")
     assert OfflineSource(SHELL).open(["Quito", "Cape=33.9S,18.4E"]).names == ("Quito", "Cape")
+
+
+def link_function(folder: Path, pairs: str) -> str:
+    (folder / "mine.py").write_text(f"def links(sky, at):\n    return {pairs}\n")
+    return f"{folder / 'mine.py'}:links"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("pairs", "link", "found"),
+    [
+        ("[(0, 1)]", [], 0),
+        ("[(0, 1), (0, 6), (1, 7)]", [], 2),
+        ("[(0, 1)] if at // 15_000_000_000 % 4 else []", ["acquisition=10s"], 0),
+        (f"[(0, 1)] if at == {WALKER_EPOCH} else []", ["acquisition=40s"], 1),
+        (f"[(0, 1)] if at > {WALKER_EPOCH} else []", ["acquisition=50s"], 0),
+        ("", ["isl_range_max_km=1000"], 12),
+        ("", ["isl_range_max_km=5000"], 0),
+    ],
+)
+def test_commands_count_the_links_that_are_never_usable(pairs, link, found, tmp_path) -> None:
+    isl = link_function(tmp_path, pairs) if pairs else "plus-grid"
+    source = OfflineSource(RING, link=[f"isl={isl}", *link])
+    warnings = offline_links(["s-1-1"], source, NOON, "1m")["warnings"]
+    assert [f"({found} found" in line for line in warnings] == [True] * bool(found)
+    assert offline_topology(source, {}, (NOON, "1m"), [])["warnings"] == warnings
+    assert offline_links(["Quito"], source, NOON, "1m")["warnings"] == []
+
+
+@pytest.mark.long
+def test_a_simulation_names_a_link_through_the_earth(tmp_path: Path) -> None:
+    link = {"isl": link_function(tmp_path, "[(0, 1), (0, 6)]")}
+    with Simulation({"constellation": RING, "duration": "1s", "link": link}) as mesh:
+        assert "1 found, such as s-1-1 to s-1-7" in mesh.warnings[0]
