@@ -5,12 +5,14 @@ from __future__ import annotations
 import reprlib
 from collections import deque
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
 from dataclasses import asdict, dataclass, field, replace
 from html import escape
 from numbers import Integral
 from os import PathLike, fspath
 from pathlib import Path, PurePath
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
+from warnings import warn
 
 import numpy as np
 from msgspec import structs
@@ -18,6 +20,8 @@ from msgspec import structs
 from meshd.base.names import did_you_mean
 from protocols.errors import InputError
 from sim.drivers.blocking_mesh import BlockingMesh
+from sim.drivers.call_script import CallScript
+from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.real_options import RealTimeOptions
 from sim.drivers.stepped_run import SteppedRun, start_heap_run
 from sim.experiment import checked_mode, drawn_for, open_scenario, prepare
@@ -38,10 +42,12 @@ from sim.scenario.actions import ACTIONS
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
+from sim.scenario.function_objects import FunctionObject, raising_failures, resolving, split_objects
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import WHOLE_MODES
 from sim.scenario.script_actions import CALLER, CALLS_FILE, caller_script, script_actions
+from sim.scenario.times import with_times_as_text
 from sim.scenario.topology import Topology, with_truth
 from sim.scenario.unused_keys import unused_key_warnings
 
@@ -53,6 +59,9 @@ TOPOLOGIES_MAX = 4
 
 _TOPOLOGIES: deque[tuple[str, Topology]] = deque(maxlen=TOPOLOGIES_MAX)
 """The kept topologies, each with the digest of its scenario and that scenario's files."""
+
+_REPEAT_BY_HAND = "make another with the same seed, and repeat the calls"
+"""The advice in each refusal to copy a simulation."""
 
 
 class Simulation(BlockingMesh):
@@ -66,6 +75,9 @@ class Simulation(BlockingMesh):
     Args:
         scenario: A dictionary with the keys of a scenario, the path of a .toml or .py file, or the
             name of a bundled scenario. The caller takes the place of the scenario's script.
+            In a dictionary, times may be seconds, `timedelta` or `datetime`. Under `heap`,
+            `link.isl`, `link.routing` and `node.placement` may be callables, whose exceptions stop
+            the run and reach the caller.
         seed: The random seed. With the same calls, it gives the same trace as `meshsim run`.
         actions: `["publish-sky"]` prepares the run for versions of the sky, unless the scenario
             has one. The words of other actions are accepted, and need no preparation.
@@ -105,21 +117,35 @@ class Simulation(BlockingMesh):
         options = RealTimeOptions(processes, speed, allow_commands, self.logs)
         _check_driver(driver, options)
         seed = _checked_seed(seed)
-        given = _document_of(scenario)
+        given, objects = _document_of(scenario)
         document, warnings = _for_caller(drawn_for(given, seed), actions)
+        if objects and driver == "real":
+            advice = 'give it as FILE.py:FUNCTION, or use driver="heap"'
+            raise Unsupported(f"real daemons cannot call the Python object {objects[0]}: {advice}")
+        self._recipe = _Recipe(document, objects, seed, trace, tuple(warnings))
+        self._start(driver, options)
+
+    def _start(self, driver: Literal["heap", "real"], options: RealTimeOptions) -> None:
+        document, objects, seed, trace, warnings = self._recipe
+        objects = tuple(replace(each) for each in objects)  # Each run has its own failures.
         asked = document.scenario
         self._files = files_of(document)
-        topology = _topology_of(document, self._files)
+        with resolving(objects), raising_failures(objects):
+            topology = _topology_of(document, self._files)
         try:
             check_supported(asked, "heap")  # No change of driver would cure these faults.
             if driver == "real":
                 run = self._start_daemons(document, topology, seed, options)
             else:
-                run = start_heap_run(asked, with_truth(topology, asked, seed), seed, trace=trace)
+                with raising_failures(objects):
+                    setting = with_truth(topology, asked, seed)
+                    run = start_heap_run(asked, setting, seed, trace=trace)
         except ScenarioError as error:
             raise document.with_location(error) from None
+        run.objects = objects
         super().__init__(run)
-        unused = unused_key_warnings(asked, document.folder, driver)
+        with resolving(objects):
+            unused = unused_key_warnings(asked, document.folder, driver)
         for warning in (*warnings, *topology.warnings, *unsent_warnings(asked), *unused):
             self._run.warn(warning)
 
@@ -164,6 +190,62 @@ class Simulation(BlockingMesh):
         run.script.trouble = "it has used `client`"
         return Mesh(self.homes / home_name(name))
 
+    def copy(self) -> Self:
+        """Return an independent simulation in the same state, as `copy.deepcopy` and `pickle` do.
+
+        The calls so far are replayed, which takes as long as they did. Give a rule with state as a
+        class, of which the copy makes new instances. Any other rule sees the calls a second time: a
+        function is shared with the original, and an object is copied in its present state.
+
+        Raises:
+            ScenarioError: If the simulation is closed or has failed, its calls could not be
+                recorded, or the replay differs, as it may after a change to a rule or file. Rules
+                that are Python objects need `trace`.
+            Unsupported: If the nodes are real daemons.
+        """
+        return deepcopy(self)
+
+    def __copy__(self) -> Self:
+        return self.copy()
+
+    def __getstate__(self) -> _Checkpoint:
+        run = self._run
+        if self.driver == "real":
+            raise Unsupported(f"a simulation of real daemons cannot be copied: {_REPEAT_BY_HAND}")
+        if reason := run.failure or run.script.trouble:
+            raise ScenarioError(f"this simulation cannot be copied: {reason}; {_REPEAT_BY_HAND}")
+        if run.objects and not self._recipe.trace:
+            reason = f"only a trace shows whether {run.objects[0]} answers the same in a replay"
+            raise ScenarioError(f"this simulation cannot be copied: {reason}; pass trace=True")
+        rebuilt = ("_release", "_open", "_failed_claims", "_files")
+        attributes = {name: each for name, each in vars(self).items() if name not in rebuilt}
+        return _Checkpoint(attributes, run.script, run.is_finished, self._fingerprint())
+
+    def __setstate__(self, checkpoint: _Checkpoint) -> None:
+        vars(self).update(checkpoint.attributes)
+        self._start("heap", RealTimeOptions())
+        try:
+            checkpoint.script.replay(self)
+            if checkpoint.is_finished:
+                self.finish()
+            if self._fingerprint() != checkpoint.fingerprint:
+                raise ScenarioError(
+                    "this simulation cannot be copied, because a replay of its calls differs: keep "
+                    "its files and meshd's version unchanged, and give a rule that has state or "
+                    "draws random numbers as a class with __init__(self, rng). If a function "
+                    "keeps state, the replay has changed that for the original too"
+                )
+        except BaseException:
+            self.close()
+            raise
+
+    def _fingerprint(self) -> tuple[object, ...]:
+        """Return the values by which a faithful replay is recognised."""
+        run = self._run
+        assert isinstance(run.mesh, NodeMesh)
+        trace = run.mesh.world.trace
+        return self.now, trace.count, trace.hash, files_digest(run.scenario, self._files)
+
     def __exit__(self, *error: object) -> None:
         """Close the mesh, and add to an exception how to keep the logs that this removes."""
         if self._has_temporary_logs and isinstance(error[1], Exception):
@@ -202,7 +284,8 @@ class Simulation(BlockingMesh):
         """Write the run's folder as `meshsim run` does, and return its path.
 
         Before `finish`, the run so far is saved as incomplete, and may go on. The folder holds the
-        calls as a script, so that `meshsim run FOLDER/repeat.toml` repeats them.
+        calls as a script, so that `meshsim run FOLDER/repeat.toml` repeats them. It cannot hold a
+        rule that is a Python object, so each of those causes a `RuntimeWarning`.
 
         Args:
             folder: A new or empty folder, or one with a run of this name and seed to replace.
@@ -217,6 +300,8 @@ class Simulation(BlockingMesh):
             write_run(path, run, _page_of if report else None)
         except InputError as error:
             raise InputError(error.code, error.message.replace("--out", "another folder")) from None
+        for warning in self._unsaved_rules():
+            warn(warning, RuntimeWarning, stacklevel=2)
         return path
 
     def report(self) -> NotebookReport:
@@ -237,10 +322,18 @@ class Simulation(BlockingMesh):
             outcome = structs.replace(outcome, warnings=(*outcome.warnings, warning))
         return outcome
 
+    def _unsaved_rules(self) -> list[str]:
+        return [
+            f"a saved folder cannot repeat this run: {each.key} is a Python object; "
+            f"define {each.name} in the folder's {each.file}"
+            for each in self._run.objects
+        ]
+
     def _as_run(self, folder: Path) -> FinishedRun:
         """Return the run so far, as that of an experiment in `folder` with the same calls."""
         run = self._run
         outcome = self._outcome()
+        outcome = structs.replace(outcome, warnings=(*outcome.warnings, *self._unsaved_rules()))
         scenario = structs.replace(run.scenario, script=CALLS_FILE)
         summarize = summarize_run if run.is_finished else summarize_failed_run
         return FinishedRun(
@@ -267,6 +360,25 @@ class NotebookReport:
         # Without a base, a link to a section would load the notebook's own page into the frame.
         page = self.html.replace("<title>", '<base href="about:srcdoc"><title>', 1)
         return f'<iframe title="Report" style="{style}" srcdoc="{escape(page)}"></iframe>'
+
+
+class _Recipe(NamedTuple):
+    """The checked arguments from which a simulation and each of its copies start."""
+
+    document: ScenarioFile
+    objects: tuple[FunctionObject, ...]
+    seed: int
+    trace: bool
+    warnings: tuple[str, ...]
+
+
+class _Checkpoint(NamedTuple):
+    """The state of a simulation for `copy` and `pickle`, which has its calls instead of nodes."""
+
+    attributes: dict[str, Any]
+    script: CallScript
+    is_finished: bool
+    fingerprint: tuple[object, ...]
 
 
 def _page_of(run: SavedRun) -> str:
@@ -296,16 +408,18 @@ def _checked_seed(seed: object) -> int:
     return int(seed)
 
 
-def _document_of(scenario: object) -> ScenarioFile:
-    """Load a scenario. The files that a dictionary names are in the working directory."""
+def _document_of(scenario: object) -> tuple[ScenarioFile, tuple[FunctionObject, ...]]:
+    """Load a scenario and its callables. A dictionary's files are in the working directory."""
     if isinstance(scenario, str | PathLike):
         document = open_scenario(fspath(scenario))
-        return replace(document, path=document.path.absolute())
+        return replace(document, path=document.path.absolute()), ()
     if not isinstance(scenario, Mapping):
         advice = "give a dictionary, a path or the name of a bundled scenario"
         raise ScenarioError(f"{reprlib.repr(scenario)} is not a scenario: {advice}")
-    checked = scenario_from_mapping({"name": "simulation", "script": CALLER, **_plain(scenario)})
-    return ScenarioFile(Path.cwd() / CALLER, "", checked).with_scenario(checked)
+    data, objects = split_objects(with_times_as_text(_plain(scenario)))
+    checked = scenario_from_mapping({"name": "simulation", "script": CALLER, **data})
+    with resolving(objects):
+        return ScenarioFile(Path.cwd() / CALLER, "", checked).with_scenario(checked), objects
 
 
 def _plain(value: Any) -> Any:

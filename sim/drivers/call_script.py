@@ -5,13 +5,16 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from datetime import datetime, timedelta
 from keyword import iskeyword
 from pathlib import PurePath
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 
+from sim.drivers.scenario_runner import calling_line
 from sim.scenario.actions import ACTIONS
 from sim.scenario.script_actions import SKY_VERSIONS_FLAG
 
@@ -22,10 +25,19 @@ _OPENING = '''\
 """The calls that were made on a `Simulation`, in their order."""
 
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
 from sim.scenario import actions
 '''
 """The docstring and the imports of the script."""
+
+
+class _Call(NamedTuple):
+    """A recorded call, with the file name and line at which the user made it."""
+
+    statement: str
+    was_refused: bool
+    where: str
 
 
 class CallScript:
@@ -37,7 +49,7 @@ class CallScript:
 
     def __init__(self, *, has_sky_versions: bool) -> None:
         self._has_sky_versions = has_sky_versions
-        self._statements: list[str] = []
+        self._calls: list[_Call] = []
         self.trouble = ""
         """The reason why the script cannot repeat the run, or "" if it can."""
 
@@ -45,7 +57,7 @@ class CallScript:
         self, call: str, arguments: Sequence[Any], keys: Mapping[str, Any], *, was_refused: bool
     ) -> None:
         """Record a call such as `await mesh.kill`. One that was refused may have advanced time."""
-        if len(self._statements) >= CALLS_MAX:
+        if len(self._calls) >= CALLS_MAX:
             self.trouble = f"it has more than {CALLS_MAX:,} calls"
         if self.trouble:
             return
@@ -54,13 +66,25 @@ class CallScript:
         except TypeError as error:
             self.trouble = "" if was_refused else f"`{call}` was given {error}"
             return
-        self._statements.append("with suppress(Exception):\n        " * was_refused + statement)
+        self._calls.append(_Call(statement, was_refused, calling_line()))
+
+    def replay(self, mesh: object) -> None:
+        """Make the calls on a `BlockingMesh`, whose warnings then name the original lines."""
+        names = {"mesh": mesh}
+        exec(_OPENING, names)
+        for statement, was_refused, where in self._calls:
+            file, _, line = where.rpartition(":")
+            code = compile(statement.removeprefix("await "), file, "exec")
+            with suppress(Exception) if was_refused else nullcontext():  # It is refused again.
+                exec(code.replace(co_firstlineno=int(line) if line.isdigit() else 1), names)
 
     @property
     def source(self) -> str:
         """The script. If it cannot repeat the run, it fails at once and gives the reason."""
         refusal = f"this run cannot be repeated: {self.trouble}"
-        lines = [f"raise RuntimeError({refusal!r})"] if self.trouble else self._statements
+        guard = "with suppress(Exception):\n        "
+        statements = [guard * call.was_refused + call.statement for call in self._calls]
+        lines = [f"raise RuntimeError({refusal!r})"] if self.trouble else statements
         body = "\n    ".join(lines) or "pass"
         # The calls alone would mislead if the run had refused a version, or had published none.
         is_needed = self._has_sky_versions or re.search("publish.?sky", body, re.IGNORECASE)
@@ -93,6 +117,13 @@ def _literal(value: Any) -> str:
             return repr(float(value)) if math.isfinite(value) else f'float("{value}")'
         case str() | PurePath():
             return repr(str(value))
+        case timedelta():
+            return f"timedelta(microseconds={value // timedelta(microseconds=1)})"
+        case datetime() if value.utcoffset() is not None:
+            fields = (*value.utctimetuple()[:6], value.microsecond)
+            return f"datetime({_arguments(fields, {})}, tzinfo=UTC)"
+        case datetime():
+            return f"datetime({_arguments((*value.timetuple()[:6], value.microsecond), {})})"
         case Mapping():
             return f"{{{', '.join(f'{_literal(k)}: {_literal(v)}' for k, v in value.items())}}}"
         case msgspec.Struct() if type(value) in ACTIONS.values():

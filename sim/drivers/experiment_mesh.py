@@ -6,10 +6,11 @@ import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
+from datetime import datetime, timedelta
 from functools import cache, partial
 from numbers import Real
 from pathlib import PurePath
-from typing import Any, TypeAlias, TypeVar, get_args
+from typing import Any, TypeVar, get_args
 
 import msgspec
 import numpy as np
@@ -17,7 +18,6 @@ import numpy as np
 from meshd.base.names import did_you_mean
 from meshd.node.health.dossiers import KnownProblem
 from meshd.orbits.contacts.plan import ContactPlan
-from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.types import SECOND, Instant, JobId
 from sim.drivers.mesh_observer import MeshObserver
@@ -40,7 +40,6 @@ from sim.outcomes.outcome import (
 from sim.outcomes.service_answers import ServiceOutcome
 from sim.scenario.actions import (
     ACTIONS,
-    DURATION_FIELDS,
     Action,
     Outage,
     Ping,
@@ -56,14 +55,12 @@ from sim.scenario.files import action_from_mapping
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.regions import satellites_over
 from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
+from sim.scenario.times import TIME_KEYS, RunTime, TimeSpan, instant_of, span_ns, time_text
 
 T = TypeVar("T")
 
 _QUEUED_ACTIONS = (Send, Ping, Post, Submit, Publish, Standing)
 """The actions that wait for their node if a script performs them before the nodes have started."""
-
-TimeSpan: TypeAlias = float | str
-"""A duration, either as a number of seconds or as text such as `90s`."""
 
 
 class ExperimentMesh(MeshObserver):
@@ -71,7 +68,8 @@ class ExperimentMesh(MeshObserver):
 
     Time advances only in `run_for`, `run_until` and `next_arrival`; all else acts at once.
     Under the `real` driver, time also passes between calls.
-    Durations are seconds, or text such as "90s". Nodes are given by name or by a wildcard pattern
+    Durations are seconds, text such as "90s", or a `timedelta`. An instant is the duration since
+    the start, or a `datetime` with a time zone. Nodes are given by name or by a wildcard pattern
     such as `iridium-4-*`. Where one node is needed, a pattern selects its first match.
 
     The methods that inject faults take the other keys of their timeline actions as `do` does, such
@@ -121,31 +119,31 @@ class ExperimentMesh(MeshObserver):
         """The time since the start of the scenario, in seconds."""
         return (self._mesh.now - self._mesh.start) / SECOND
 
-    async def run_until(self, at: TimeSpan) -> None:
+    async def run_until(self, at: RunTime) -> None:
         """Advance to a given time, performing the scenario's scheduled actions on the way.
 
         Args:
-            at: The time since the start of the scenario, in seconds or as text such as "90s".
+            at: The duration since the start of the scenario, or a `datetime` with a time zone.
 
         Raises:
-            ScenarioError: If `at` is text that is not a duration.
+            ScenarioError: If `at` is neither.
             Violation: If an invariant is violated meanwhile.
         """
-        await self._runner.run_until(self._mesh.start + _ns(at))
+        await self._runner.run_until(instant_of(at, self._mesh.start))
 
     async def run_for(self, length: TimeSpan) -> None:
         """Advance by a duration, performing the scenario's scheduled actions on the way.
 
         Args:
-            length: The duration, in seconds or as text such as "90s".
+            length: The duration, in seconds, as text such as "90s", or as a `timedelta`.
 
         Raises:
             ScenarioError: If `length` is text that is not a duration.
             Violation: If an invariant is violated meanwhile.
         """
         now = self._mesh.now
-        self._runner.bounds.check_forward(now, now + _ns(length))
-        await self._runner.run_until(now + _ns(length))
+        self._runner.bounds.check_forward(now, now + span_ns(length))
+        await self._runner.run_until(now + span_ns(length))
 
     async def next_arrival(
         self, within: TimeSpan | None = None, *, of: str | None = None
@@ -169,7 +167,7 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If `within` is text that is not a duration, or nothing has the id `of`.
             Violation: If an invariant is violated meanwhile.
         """
-        until = self._runner.scenario.end if within is None else self.now + _ns(within)
+        until = self._runner.scenario.end if within is None else self.now + span_ns(within)
         return await self._transfers.next_arrival(until, of)
 
     async def do(self, /, action: str | Mapping[str, Any] | Action, **keys: Any) -> str:
@@ -189,7 +187,7 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If a scenario file with this entry would be refused, or `at` has passed.
             InputError: "unsupported-action" if the driver does not support the action.
         """
-        entry = _entry(action, keys)
+        entry = _entry(action, keys, self._mesh.start)
         if isinstance(action, msgspec.Struct) and action.at != "0s":
             self._runner.warn_at_line(
                 f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until'
@@ -216,13 +214,13 @@ class ExperimentMesh(MeshObserver):
                 name = await runner.act(step.action)
         return name
 
-    def _time_of(self, action: Action, at: TimeSpan | None, now: Instant) -> Instant:
+    def _time_of(self, action: Action, at: RunTime | None, now: Instant) -> Instant:
         """Return the instant of an action, which must leave time for an outage's warning."""
-        earliest = now + _ns(action.warning or 0) if isinstance(action, Outage) else now
+        earliest = now + span_ns(action.warning or 0) if isinstance(action, Outage) else now
         if at is None:
             return earliest
         scenario = self._runner.scenario
-        instant = scenario.start + _ns(at)
+        instant = instant_of(at, scenario.start)
         if not earliest <= instant <= scenario.end:
             span = f"{(earliest - scenario.start) / SECOND:g} s to the end, {scenario.duration}"
             raise ScenarioError(f"`at` counts from the start, and must be from {span}; it is {at}")
@@ -417,7 +415,7 @@ class ExperimentMesh(MeshObserver):
         """
         ends = _plain(source), _plain(destination)
         post = partial(self.post, *ends, lifetime=lifetime)
-        return await self._transfers.start(ends, _plain(size_bytes), _ns(lifetime), post)
+        return await self._transfers.start(ends, _plain(size_bytes), span_ns(lifetime), post)
 
     async def submit(self, /, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
@@ -434,7 +432,7 @@ class ExperimentMesh(MeshObserver):
         Raises:
             ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
         """
-        entry = _entry({"do": "submit", "from": source, "to": sink}, spec)
+        entry = _entry({"do": "submit", "from": source, "to": sink}, spec, self._mesh.start)
         return await self._perform(entry, is_bounded=False)
 
     async def publish(
@@ -628,7 +626,7 @@ class ExperimentMesh(MeshObserver):
         self,
         panel: str,
         label: str,
-        points: Iterable[tuple[TimeSpan, float]],
+        points: Iterable[tuple[RunTime, float]],
         style: CurveStyle = "line",
     ) -> None:
         """Add a curve to the overview figure, whose panels share the time axis of the run.
@@ -648,7 +646,7 @@ class ExperimentMesh(MeshObserver):
         for point in points:
             try:
                 at, value = point
-                curve.append((self._mesh.start + _ns(at), float(value)))
+                curve.append((instant_of(at, self._mesh.start), float(value)))
             except (TypeError, ValueError, ScenarioError):
                 problem = f"{reprlib.repr(point)} is not a pair of a time and a number"
                 raise ScenarioError(f"cannot plot {label!r}: {problem}") from None
@@ -661,9 +659,9 @@ class ExperimentMesh(MeshObserver):
         Raises:
             ScenarioError: If `lasting` is negative or is not a duration.
         """
-        if _ns(lasting) < 0:
+        if span_ns(lasting) < 0:
             raise ScenarioError(f"cannot mark {label!r}: `lasting` must not be negative")
-        self._runner.marks.append(Mark(str(label), self.now, self.now + _ns(lasting)))
+        self._runner.marks.append(Mark(str(label), self.now, self.now + span_ns(lasting)))
 
     def claim(self, holds: bool, what: str) -> None:
         """Assert a condition. If it is false the run continues, but is reported as failed.
@@ -678,7 +676,9 @@ class ExperimentMesh(MeshObserver):
             self._runner.failed_claims.append(str(what))
 
 
-def _entry(action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any]) -> dict[str, Any]:
+def _entry(
+    action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any], start: Instant
+) -> dict[str, Any]:
     """Return the arguments of `do` as an entry of a timeline, with the keys of a scenario file."""
     if isinstance(action, msgspec.Struct):
         given = msgspec.structs.asdict(action) | {"do": action.__struct_config__.tag}
@@ -702,10 +702,9 @@ def _entry(action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any]) ->
             raise ScenarioError(f"{what} has no {key!r}{hint}")
         if in_file[field] in entry:
             raise ScenarioError(f"cannot {word}: `{in_file[field]}` is given twice")
-        is_seconds = field in DURATION_FIELDS and isinstance(value, Real)
-        entry[in_file[field]] = (
-            _text(value, is_signed=field == "by") if is_seconds else _plain(value)
-        )
+        is_time = field in TIME_KEYS and isinstance(value, Real | timedelta | datetime)
+        needs_text = is_time and field != "at"  # `_time_of` checks that key.
+        entry[in_file[field]] = time_text(field, value, start) if needs_text else _plain(value)
     return {key: value for key, value in entry.items() if value is not None}
 
 
@@ -750,22 +749,3 @@ def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
     if not isinstance(name, str) or name not in items:
         raise UnknownId(f"no {what} has the id {name!r}; pass the id that {calls} returned")
     return items[name]
-
-
-def _text(seconds: float, *, is_signed: bool) -> str:
-    """Return a number of seconds as the text of a duration."""
-    if (length_ns := _ns(seconds)) < 0 and not is_signed:
-        raise ScenarioError(f"a duration cannot be negative, but {seconds} is")
-    whole, fraction = divmod(abs(length_ns), SECOND)
-    return f"{'-' * (length_ns < 0)}{whole}.{fraction:09}s"
-
-
-def _ns(length: TimeSpan) -> int:
-    if isinstance(length, str):
-        with at_key(""):
-            return parse_duration(length)
-    try:
-        return round(length * SECOND if type(length) is int else float(length) * SECOND)
-    except (TypeError, ValueError, OverflowError):
-        advice = 'give a number of seconds, or text such as "90s"'
-        raise ScenarioError(f"not a duration: {reprlib.repr(length)}; {advice}") from None

@@ -22,6 +22,7 @@ from sim.outcomes.shard_runs import RUNS_MAX
 from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import WHOLE_MODES
+from sim.scenario.times import RunTime, instant_of
 from sim.world import World
 
 TABLES = ("nodes", "links", "metrics", *RUN_TABLES)
@@ -77,11 +78,11 @@ class MeshObserver:
         """Return the requests to served models so far, with the node that has answered each."""
         return (await self._runner.outcome()).requests
 
-    def distance_km(self, a: str, b: str, *, at_s: float | None = None) -> float:
+    def distance_km(self, a: str, b: str, *, at_s: RunTime | None = None) -> float:
         """Return the straight distance between two satellites or stations, even dormant ones.
 
         Args:
-            at_s: The time in seconds since the start, if it is not now.
+            at_s: The time since the start or a `datetime`, if it is not now.
 
         Raises:
             NotFound: "unknown-site" if a name is not that of a satellite or station.
@@ -94,9 +95,9 @@ class MeshObserver:
         if not geometry.has_orbits:
             raise ScenarioError("a distance needs orbits: use `constellation` or `catalog`")
         duration_s = (scenario.end - scenario.start) / SECOND
-        if isinstance(at_s, str) or not 0 <= (at_s or 0) <= duration_s:
-            raise ScenarioError(f"`at_s` must be a number from 0 to {duration_s:g}; it is {at_s!r}")
-        at = world.now if at_s is None else scenario.start + round(at_s * SECOND)
+        at = world.now if at_s is None else instant_of(at_s, scenario.start)
+        if at_s is not None and not scenario.start <= at <= scenario.end:
+            raise ScenarioError(f"`at_s` must be from 0 to {duration_s:g} s; it is {at_s!r}")
         sites = np.array([geometry.index_of(str(name)) for name in (a, b)])
         here, there = geometry.positions_km(sites, np.full(2, at, np.int64))
         return float(np.linalg.norm(there - here))

@@ -22,6 +22,7 @@ from sim.invariants.checker import Violation
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, ApplicationAction
 from sim.scenario.errors import ScenarioError
+from sim.scenario.function_objects import FunctionObject, raising_failures
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -50,6 +51,8 @@ class SteppedRun(ScenarioRunner):
         self.stepper = stepper
         self.calls = ExperimentMesh(self)
         self.script = CallScript(has_sky_versions=topology.true_sky is not None)
+        self.objects: tuple[FunctionObject, ...] = ()
+        """The rules that were given as Python objects. A failure of one stops the run."""
         self.wall_s = 0.0
         """The real time that the calls which change the run have taken."""
         self.is_finished = False
@@ -76,9 +79,11 @@ class SteppedRun(ScenarioRunner):
         before = self._work
         was_refused = False
         try:
-            return self.stepper.call(function)
+            with raising_failures(self.objects):
+                return self.stepper.call(function)
         except BaseException as error:
             is_fatal = isinstance(error, Violation) or not isinstance(error, Exception)
+            is_fatal = is_fatal or any(each.errors for each in self.objects)
             was_refused = not is_fatal and (isinstance(error, MeshError) or self._work == before)
             if not was_refused:
                 self.fail(error)

@@ -18,8 +18,9 @@ from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.contacts.link_policy import BUILT_IN_ROUTING, Lasers
 from meshd.orbits.sky import parse_duration
-from meshd.scheduler.placement.own_rule import check_placement
+from meshd.scheduler.placement.own_rule import PARAMETERS, check_placement
 from sim.scenario.errors import ScenarioError, at_key
+from sim.scenario.function_objects import FunctionObject, object_named
 from sim.scenario.schema import LinkRules, Scenario
 
 KEYS = ("isl", "step", "routing", "sources")
@@ -85,6 +86,9 @@ def placement_of(scenario: Scenario, folder: Path) -> UserFunction | None:
         return None
     function = _function(name, scenario.link, folder, "node.placement")
     with at_key("node.placement"):
+        if isinstance(function, FunctionObject):  # It would learn from the made-up trials.
+            function.load_factory(*PARAMETERS)
+            return function
         return check_placement(function)
 
 
@@ -95,7 +99,9 @@ def _functions(link: LinkRules, folder: Path) -> Iterator[tuple[str, UserFunctio
 
 
 def _function(text: str, link: LinkRules, folder: Path, where: str) -> UserFunction:
-    """Return a function from `link.sources` if it is embedded there, or else from its file."""
+    """Return a caller's object, or a function from `link.sources`, or else one from its file."""
+    if given := object_named(text):
+        return given
     sources = dict(link.sources or ())
     file, name = split_function_name(text)
     with at_key(where):

@@ -44,10 +44,10 @@ _STATES: dict[UserFunction, ModuleState] = {}
 _CHANGED: dict[UserFunction, str] = {}
 """The variables that each rule was seen to change in its module, of which the user was warned."""
 
-_Kind = Literal["function", "class", "helper class"]
+CallableKind = Literal["function", "class", "helper class"]
 """The kind of callable that a name stands for. A helper class cannot be constructed as a rule."""
 
-_KINDS: dict[UserFunction, _Kind] = {}
+_KINDS: dict[UserFunction, CallableKind] = {}
 """The kind of each callable whose file has been executed, so that asking executes nothing more."""
 
 
@@ -113,7 +113,7 @@ class UserFunction:
                 fails or the instance has the wrong signature.
         """
         found = self._execute()
-        _STATES[self] = ModuleState(sys.modules[self._module_name])
+        self._watch_module()
         listed = ", ".join(parameters)
         if not _is_rule_class(found):
             if _accepts(found, *parameters):
@@ -133,7 +133,10 @@ class UserFunction:
     def _module_name(self) -> str:
         return f"meshd_user_{self.digest}"
 
-    def _kind(self) -> _Kind:
+    def _watch_module(self) -> None:
+        _STATES[self] = ModuleState(sys.modules[self._module_name])
+
+    def _kind(self) -> CallableKind:
         if self not in _KINDS:
             self._execute()
         return _KINDS[self]
@@ -149,7 +152,7 @@ class UserFunction:
         if not callable(function):
             hint = did_you_mean(self.name, functions_in(self.file, self.source))
             raise InputError(CODE, f"{self.file} has no function {self.name!r}{hint}")
-        _KINDS[self] = _kind_of(function)
+        _KINDS[self] = kind_of(function)
         return function
 
     def _construct(self, kind: type, rng: Random) -> Any:
@@ -218,7 +221,8 @@ class UserFunction:
             raise InputError(CODE, f"{where}: {what} ({when})") from error
 
 
-def _kind_of(found: object) -> _Kind:
+def kind_of(found: object) -> CallableKind:
+    """Return whether a callable is used as it is, or is a class that nodes can construct."""
     if not _is_rule_class(found):
         return "function"
     return "class" if _accepts(found) or _accepts(found, rng=None) else "helper class"
