@@ -101,6 +101,16 @@ class Horizon:
 
 
 @lru_cache(128)
+def satellites_in_view(horizon: Horizon, station: GroundStation, second: int) -> IntArray:
+    """Return the sorted satellites that a station sees throughout one second.
+
+    The result is cached, because each review of links or routes needs it, and must not be changed.
+    """
+    candidates = horizon.candidates(station, second, 1)
+    return candidates[horizon.linked(station, candidates, second, 1)[:, 0]]
+
+
+@lru_cache(128)
 def station_frames(station: GroundStation, first: int, seconds: int) -> FloatArray:
     """Return a station's inertial position and zenith at whole seconds, (seconds, 2, 3).
 

@@ -12,7 +12,7 @@ from numpy.typing import ArrayLike, NDArray
 
 from meshd.orbits.contacts.link_policy import LinkPolicy, check_lattice
 from meshd.orbits.contacts.plan import Contact
-from meshd.orbits.lattice.ground import Horizon, access_shells
+from meshd.orbits.lattice.ground import Horizon, access_shells, satellites_in_view
 from meshd.orbits.lattice.kernels.links import seconds_unbroken, terminal_peers
 from meshd.orbits.lattice.kernels.orbits import LatticeTables, satellite_positions
 from meshd.orbits.lattice.wiring import make_tables
@@ -159,10 +159,7 @@ class Lattice:
 
     def access_satellites(self, station: int, at: Instant) -> IntArray:
         """Return the sorted site numbers of the satellites that a station has a link to."""
-        place = self.station_at(station)
-        second = second_of(at)
-        candidates = self._horizon.candidates(place, second, 1)
-        return candidates[self._horizon.linked(place, candidates, second, 1)[:, 0]]
+        return satellites_in_view(self._horizon, self.station_at(station), second_of(at)).copy()
 
     def peers_of(self, site: int, at: Instant) -> tuple[int, ...]:
         """Return the sorted numbers of all sites that a site has a link to, stations included."""
