@@ -95,6 +95,18 @@ def test_only_packets_make_nodes_whole_and_idle_relays_become_dormant(node: dict
     world.check_liveness()
 
 
+def test_a_packet_to_a_dead_satellite_backs_off_and_arrives_after_its_restart() -> None:
+    world = world_of(scenario_of(duration="1m"))
+    target = path_taken(world, "London", "Sydney")[-2]
+    world.kill(target)
+    sent = world.recorder.sent[world.send("London", target, lifetime_ns=MINUTE)]
+    world.run_for(15 * SECOND)
+    world.restart(target)
+    world.run_for(10 * SECOND)
+    assert sent.arrived_at
+    assert len(sent.path) < 50  # Without backoff, it tours the neighbours once a second.
+
+
 def test_a_station_keeps_links_to_the_dormant_satellites_that_rise() -> None:
     world = world_of(scenario_of(duration="15m"))
     london = world.node("London")

@@ -109,6 +109,9 @@ RETRY_NS = SECOND
 DRAINED_RETRY_NS = MINUTE
 """The same for a packet whose only route leads through a drained neighbour."""
 
+DEAD_END_BACKOFF = Backoff(RETRY_NS, 8 * RETRY_NS)
+"""Time for which a source-routed packet keeps its dead links after they have left it no path."""
+
 LINK_NEWS_NS = 2 * SECOND
 """Time within which gossip is expected to tell every node that a link is down.
 
@@ -656,7 +659,7 @@ class Forwarder:
         wait.
         """
         packet = custody.packet
-        if hop is None and packet.dead:
+        if hop is None and packet.dead and self._may_retry_dead_links(packet, now):
             # Every route uses a link marked dead. Clear the marks, as some may have recovered.
             packet = replace(packet, dead=())
             custody = replace(custody, packet=packet)
@@ -671,6 +674,18 @@ class Forwarder:
             haul = self._router.link_load.announce(packet.haul, hop.node, now)
             packet = replace(packet, haul=haul)
         return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
+
+    def _may_retry_dead_links(self, packet: Packet, now: Instant) -> bool:
+        """Return whether a packet without a route has waited long enough to try its links again.
+
+        In a lattice, it would otherwise circle the neighbours of a dead destination without pause,
+        because every finished search wakes it. The wait doubles with each visit to this node.
+        """
+        if not isinstance(packet, RoutedPacket):
+            return True
+        returns = sum(hop.node == self._me for hop in packet.hops[:-1])
+        wait_ns = self._router.pace.stretch(DEAD_END_BACKOFF.delay_ns(returns))
+        return not 0 <= now - packet.hops[-1].arrived_at < wait_ns  # The clock may be set back.
 
     def _on_overflow(
         self, custody: Custody, node: NodeId, verdict: LaneVerdict, now: Instant
