@@ -2,14 +2,15 @@
 
 Method: ten drones fly 3 km high within 30° of the equator. Each is a fixed station, because its
 satellite moves over 250 times as fast. Each serves a model over itself twice, with a small and a
-large radius, and sends a frame a second to both. After 165 s, the satellite that serves the
-first drone within the small radius is destroyed.
+large radius, and sends a frame a second to both. After 110 s, the satellite that serves the
+first drone within the small radius is destroyed. Drones link only to satellites at least 45° above
+the horizon, which include all within either radius.
 
 Expectation: no frame is lost, and every drone has a handover with each radius. Light needs 2d / c
 to a satellite at the distance d and back. Without the model's time, the median round trip is within
 1.2 times that. A satellite at h = 550 km is typically half a radius r away along the ground, so d
-is about √(h² + r²/4): 3.7 ms for 200 km, and 4.2 ms for 600 km. At 6.6 km/s over the ground, it
-crosses these circles in at most 61 s and 182 s.
+is about √(h² + r²/4): 3.7 ms for 200 km, and 3.9 ms for 400 km. At 6.6 km/s over the ground, it
+crosses these circles in at most 61 s and 121 s.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ SCENARIO = {
     "constellation": "spacex-odc",
     "epoch": "2026-07-01T12:00:00Z",
     "stations": [f"drone-{number}={point},3000" for number, point in enumerate(DRONES, 1)],
-    "duration": "200s",
+    "duration": "135s",
     "invariants": False,
-    "link": {"isl": "lattice"},
+    "link": {"isl": "lattice", "min_elevation_deg": 45},
     "node": {"whole": "reached"},
-    "parameters": {"small_km": 200, "large_km": 600, "loss_s": 165},
+    "parameters": {"small_km": 200, "large_km": 400, "loss_s": 110},
     "expect": {
         "frames_lost": 0,
         "small_handovers_least_min": 1,
