@@ -7,20 +7,23 @@ from dataclasses import fields
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, lru_cache, partial
 from math import nan
-from numbers import Integral, Real
+from numbers import Integral
 from operator import attrgetter
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
 
 import numpy as np
 
+from meshd.host.adapters.terminal import print_warning
 from meshd.host.offline import LatticeContext, OfflineContext, OfflineSource
+from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.contacts.open_links import OpenLinks
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.sky.places import place_in, site_in
 from meshd.orbits.sky.sources import LoadedSky
+from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.stations import to_fixed
-from meshd.orbits.sky.timescale import FloatArray, IntArray, format_time, parse_time
+from meshd.orbits.sky.timescale import DAY, FloatArray, IntArray, format_time, parse_time
 from meshd.queries.answer import (
     ROUTE_WINDOW_NS,
     LinkAnswer,
@@ -30,9 +33,11 @@ from meshd.queries.answer import (
     plan_links,
 )
 from meshd.queries.query import RouteQuery
-from meshd.queries.snapshots import lattice_links, possible_links, sites_within
+from meshd.queries.snapshots import POSSIBLE_SETTINGS, lattice_links, possible_links, sites_within
 from protocols.errors import InputError
 from protocols.types import MICROSECOND, SECOND, Instant
+from sim.scenario.function_objects import FunctionObject, raising_failures
+from sim.scenario.times import RunTime, TimeSpan, datetime_ns, span_ns
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -44,7 +49,7 @@ if TYPE_CHECKING:
 GRAPH_LINKS_MAX = 1_000_000
 """Maximum number of links in a networkx graph, which needs about 500 bytes for each."""
 
-When: TypeAlias = float | timedelta | datetime | str | None
+When: TypeAlias = RunTime | None
 """An instant: a time after the start, a `datetime` with a zone, or text as `--at` takes it."""
 
 Texts: TypeAlias = str | PathLike[str] | Iterable[str | PathLike[str]]
@@ -61,16 +66,17 @@ class PredictedSky:
         graph = sky.graph(at=60)
 
     Each method's `at` is a number of seconds or a `timedelta` after `start`, a `datetime` with a
-    zone, or text such as "+20m". The default is `start`. Invalid arguments raise `InputError`, and
+    zone, or text such as "20m". The default is `start`. Invalid arguments raise `InputError`, and
     unknown names `NotFound`.
 
     Args:
         constellation: A preset or a constellation code, as for `--constellation`.
         stations: Cities, coordinates or files of stations, as for `--stations`.
-        link: The settings of `--link`, as a dictionary or as "KEY=VALUE" texts.
+        link: The settings of `--link`, as a dictionary or as "KEY=VALUE" texts. In a
+            dictionary, `isl` and `routing` may be functions.
         catalog: Files of orbital elements or ephemerides, instead of `constellation`.
         bookings: Files of booked passes.
-        start: The instant from which times count. By default it is now, as for the commands.
+        start: The instant from which times count. It is now by default, or a duration after now.
     """
 
     def __init__(
@@ -81,26 +87,33 @@ class PredictedSky:
         *,
         catalog: Texts = (),
         bookings: Texts = (),
-        start: datetime | str | None = None,
+        start: When = None,
     ) -> None:
         files = _texts(catalog)
         if bool(constellation) == bool(files):
             raise InputError("usage", 'give a constellation such as "iridium", or else `catalog`')
-        if isinstance(link, Mapping):
-            link = [f"{key}={_setting_text(value)}" for key, value in link.items()]
-        source = OfflineSource(constellation, files, link=_texts(link), bookings=_texts(bookings))
+        texts, functions = _link_settings(link)
+        source = OfflineSource(
+            constellation,
+            files,
+            link=texts,
+            bookings=_texts(bookings),
+            functions=functions,
+            unchecked=POSSIBLE_SETTINGS,
+        )
         context = source.open(_texts(stations), allow_lattice=True)
         zero = _instant_of(start, context.now)
-        self._attach(context, zero - zero % MICROSECOND)
-        self.warnings: tuple[str, ...] = tuple(context.report_source(zero, SECOND)["warnings"])
-        """The warnings about the orbits and the settings, which are also printed."""
+        warnings = context.report_source(zero, SECOND)["warnings"]
+        self._attach(context, zero - zero % MICROSECOND, warnings)
 
-    def _attach(self, context: OfflineContext, zero: Instant) -> None:
+    def _attach(self, context: OfflineContext, zero: Instant, warnings: Sequence[str]) -> None:
         assert context.loaded is not None and context.policy is not None
         self._context = context
         self._sky = context.loaded.sky
         self._policy = context.policy
         self._zero = zero
+        self._warnings = list(warnings)
+        self._checked_days = {0}
         self._predictor = lru_cache(1)(context.predictor)
 
     def __repr__(self) -> str:
@@ -126,6 +139,11 @@ class PredictedSky:
     def start(self) -> datetime:
         """The instant from which times count, in UTC."""
         return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=self._zero // MICROSECOND)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The warnings so far about the orbits, the settings and unusable lasers."""
+        return (*self._warnings, *self._context.laser_warnings)
 
     def index(self, name: str) -> int:
         """Return the row of a satellite or a station, which may be named as in a command."""
@@ -155,7 +173,8 @@ class PredictedSky:
 
         Args:
             possible: Include every link within the geometric limits, such as range, line of sight
-                and elevation, whether or not a terminal or an antenna serves it.
+                and elevation, whether or not a terminal or an antenna serves it. The latitude
+                limit of a polar preset applies too, unless `cross_plane_latitude_max_deg` is 90.
             around: Keep only the sites that are at most `hops` links away from this one.
 
         Raises:
@@ -193,9 +212,7 @@ class PredictedSky:
         ends = np.hstack([[links.a, links.b], [links.b, links.a]]).astype(np.int32)
         return csr_array((np.concatenate([there, back]), tuple(ends)), shape=(count, count))
 
-    def contacts(
-        self, duration: float | timedelta | str, at: When = None, *, of: str | None = None
-    ) -> DataFrame:
+    def contacts(self, duration: TimeSpan, at: When = None, *, of: str | None = None) -> DataFrame:
         """Return the contacts of a period, clipped to it, as a pandas DataFrame.
 
         The columns are `a`, `b`, `begin` and `finish` (UTC), `duration_s`, `range_begin_km`,
@@ -209,7 +226,7 @@ class PredictedSky:
 
         pandas = import_pandas()
         begin = self._instant(at)
-        end = begin + parse_period(_duration_text(duration))
+        end = begin + parse_period(f"{max(span_ns(duration), 0)}ns")
         self._check_covers(end - 1)
         if of is not None:
             rows = self._context.links(self.names[self.index(of)], begin, end)
@@ -241,8 +258,11 @@ class PredictedSky:
         _check_choice("by", by, ("delay", "hops", "energy"))
         ends = self.index(source), self.index(target)
         begin = self._instant(at)
-        predictor = self._predictor(begin, ROUTE_WINDOW_NS)
-        answer = predictor.route(ends, (begin, begin + ROUTE_WINDOW_NS), RouteQuery(by=by)).answer
+        window = begin, begin + ROUTE_WINDOW_NS
+        rule = self._policy.routing
+        with raising_failures((rule,) if isinstance(rule, FunctionObject) else ()):
+            predictor = self._predictor(begin, ROUTE_WINDOW_NS)
+            answer = predictor.route(ends, window, RouteQuery(by=by)).answer
         answer["path"] = tuple(answer["path"])
         answer["legs"] = tuple(RouteLeg(leg.pop("from"), **leg) for leg in answer["legs"])
         answer["rtt_ms"] = nan if answer["rtt_ms"] is None else answer["rtt_ms"]
@@ -263,7 +283,18 @@ class PredictedSky:
     def _instant(self, at: When) -> Instant:
         instant = _instant_of(at, self._zero)
         self._check_covers(instant)
+        self._check_elements(instant)
         return instant
+
+    def _check_elements(self, at: Instant) -> None:
+        """Warn of elements that are stale at an instant, once for each day after the start."""
+        day = (at - self._zero) // DAY
+        if day in self._checked_days:
+            return
+        self._checked_days.add(day)
+        for line in describe_stale_elements(self._sky.during(at, at + 1).elements, at):
+            self._warnings.append(line)
+            print_warning(line)
 
     def _check_covers(self, at: Instant) -> None:
         """Raise InputError "bad-time" if nothing can be predicted for an instant."""
@@ -279,9 +310,8 @@ class RunSky(PredictedSky):
         sky = topology.sky_at(now)
         assert sky is not None
         kind = LatticeContext if topology.lattice else OfflineContext
-        self._attach(kind((), now, LoadedSky(sky), topology.policy), start)
+        self._attach(kind((), now, LoadedSky(sky), topology.policy), start, topology.warnings)
         self._topology = topology
-        self.warnings = topology.warnings
 
     def _instant(self, at: When) -> Instant:
         return self._context.now if at is None else super()._instant(at)
@@ -302,19 +332,25 @@ def _check_choice(name: str, value: str, choices: Sequence[str]) -> None:
         raise InputError("usage", f"`{name}` must be one of {', '.join(choices)}, not {value!r}")
 
 
-def _setting_text(value: object) -> str:
-    return _duration_text(value) if isinstance(value, timedelta) else str(value)
-
-
-def _duration_text(value: object) -> str:
-    seconds = value.total_seconds() if isinstance(value, timedelta) else value
-    return f"{float(seconds):.9f}s" if isinstance(seconds, Real) else str(seconds)
+def _link_settings(link: Mapping[str, Any] | Texts) -> tuple[list[str], dict[str, FunctionObject]]:
+    """Split link settings into "KEY=VALUE" texts, and the functions by their keys."""
+    if not isinstance(link, Mapping):
+        return _texts(link), {}
+    texts = []
+    functions = {}
+    for key, value in link.items():
+        if key in ("isl", "routing") and callable(value):
+            functions[key] = FunctionObject.from_callable(f"link.{key}", value)
+        elif hasattr(LinkPolicy, f"{key}_ns"):
+            texts.append(f"{key}_ns={span_ns(value)}")
+        else:
+            texts.append(f"{key}={value}")
+    return texts, functions
 
 
 def _instant_of(at: When, zero: Instant) -> Instant:
     if at is None:
         return zero
-    if isinstance(at, datetime | str):
-        return parse_time(str(at), zero)
-    text = _duration_text(at)
-    return parse_time(text if text.startswith("-") else f"+{text}", zero)
+    if isinstance(at, str) and (at.startswith("+") or "-" in at):
+        return parse_time(at, zero)
+    return datetime_ns(at) if isinstance(at, datetime) else zero + span_ns(at)

@@ -7,7 +7,7 @@ This module loads NumPy and the compiled kernels, so import it only when a comma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, ClassVar, NamedTuple
 
+from meshd.base.intake.functions import UserFunction
 from meshd.base.intake.places import name_of_place
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.booking_files import load_bookings
@@ -87,6 +88,8 @@ class OfflineSource:
     """Whether the caller adds stations later, so that settings of ground links have an effect."""
     unchecked: Sequence[str] = ()
     """Link settings that get no warning, because the caller has set them or uses them itself."""
+    functions: Mapping[str, UserFunction] = field(default_factory=dict)
+    """The link settings that a Python caller gives as objects, which no text can name."""
 
     @property
     def name(self) -> str:
@@ -109,7 +112,7 @@ class OfflineSource:
         if not self.constellation:
             prepare_kernels(print_notice)
         now = MissionClock().now()
-        rules = rules_of(self.link or ())
+        rules = {**rules_of(self.link or ()), **self.functions}
         if self.plan:
             for unused in sorted(rules.keys() - {"routing"}):
                 print_warning(f"link rule {unused} changes nothing: --plan has fixed contacts")

@@ -23,6 +23,12 @@ from meshd.orbits.sky.sky import Sky
 from protocols.errors import InputError
 from protocols.types import Instant
 
+POSSIBLE_SETTINGS = (
+    *("grazing_altitude_km", "isl_range_max_km", "cross_plane_latitude_max_deg"),
+    *("slew_max_deg_s", "sun_exclusion_deg", "isl_rate_bps", "isl_full_rate_km"),
+)
+"""The laser settings that `possible_links` uses, even under a policy that selects no pairs."""
+
 
 def lattice_links(lattice: Lattice, at: Instant, sites: IntArray) -> OpenLinks:
     """Return the links of a lattice that have an end among some sites."""
@@ -44,7 +50,8 @@ def lattice_links(lattice: Lattice, at: Instant, sites: IntArray) -> OpenLinks:
 def possible_links(sky: Sky, policy: LinkPolicy, at: Instant) -> OpenLinks:
     """Return the visibility graph: every link that meets the geometric limits of a policy.
 
-    Terminals, antennas, bookings, acquisition times and age margins restrict nothing.
+    Terminals, antennas, bookings, acquisition times, age margins and `isl_range_min_km` only
+    concern the choice among these links, so they restrict nothing.
 
     Raises:
         InputError: "graph-too-large" if there are too many satellites, or pairs in range.

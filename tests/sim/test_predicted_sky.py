@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
 import networkx as nx
@@ -12,11 +13,12 @@ import numpy as np
 import pytest
 
 from meshd.host.offline import OfflineSource, offline_routes
+from meshd.orbits.sky.formats.tle import circle_lines
 from meshd.queries import snapshots
 from meshd.queries.answer import route_json
 from meshd.queries.query import RouteQuery
 from protocols.errors import MeshError
-from sim import PredictedSky, predicted_sky
+from sim import PredictedSky, Simulation, predicted_sky
 
 NOON = "2026-03-20T12:00:00Z"
 SHELL = "D:2000:55:96/8/1"
@@ -28,6 +30,7 @@ def sky_with(**link: Any) -> PredictedSky:
     return PredictedSky(SHELL, CITIES, link, start=NOON)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("isl", POLICIES)
 def test_graph_matrix_positions_and_contacts_agree(isl: str) -> None:
     sky = sky_with(isl=isl, uplink_rate_bps=1e6)
@@ -96,7 +99,7 @@ def test_every_planned_link_is_possible(link: dict[str, Any]) -> None:
 def test_all_forms_of_a_time_mean_the_same() -> None:
     sky = sky_with()
     forms = np.int64(60), timedelta(minutes=1), datetime(2026, 3, 20, 12, 1, tzinfo=UTC), "+1m"
-    for at in forms:
+    for at in (*forms, "60s", "2026-03-20T12:01:00Z"):
         assert (sky.positions(at) == sky.positions(60.0)).all()
     assert sky.positions(-600)[-1] == pytest.approx(sky.positions()[-1])
     assert sky.positions(frame="inertial")[-1] != pytest.approx(sky.positions()[-1])
@@ -114,7 +117,7 @@ def test_sky_without_links_gives_empty_results() -> None:
         (lambda: sky_with(terminal=3), "bad-policy"),
         (lambda: sky_with().graph(hops=2), "usage"),
         (lambda: sky_with().graph(around="Paris"), "unknown-site"),
-        (lambda: sky_with().graph(datetime.fromisoformat("2026-03-20T12:00")), "bad-time"),
+        (lambda: sky_with().graph(datetime.fromisoformat("2026-03-20T12:00")), "bad-scenario"),
         (lambda: sky_with().graph(9e9), "bad-time"),
         (lambda: sky_with().matrix(weight="km"), "usage"),
         (lambda: sky_with().contacts(0), "bad-duration"),
@@ -144,3 +147,57 @@ def test_million_gives_positions_routes_and_neighbourhoods() -> None:
     assert sky.positions().shape == (sky.n_satellites + 2, 3)
     path = sky.route(*CITIES).path
     assert nx.is_path(sky.graph(around=path[2], hops=2), path[:5])
+
+
+def test_link_function_may_be_an_object_and_its_hidden_pairs_get_a_warning() -> None:
+    sky = sky_with(isl=lambda sky, at: [(0, 1), (0, 6)], step=30)
+    assert sky.matrix()[:96, :96].nnz == 2
+    assert "never usable" in sky.warnings[-1]
+
+
+@pytest.mark.parametrize("key", ["isl", "routing"])
+def test_exception_of_a_function_reaches_the_caller(key: str) -> None:
+    with pytest.raises(ZeroDivisionError):
+        sky_with(**{key: lambda *arguments: 1 / 0}).route(*CITIES)
+
+
+def test_limit_of_possible_lasers_is_not_called_unused() -> None:
+    assert not sky_with(isl="none", isl_range_max_km=3_000).warnings
+    assert sky_with(isl="none", terminals=3).warnings
+
+
+def test_query_long_after_the_start_warns_of_old_elements_once(tmp_path: Path) -> None:
+    path = tmp_path / "one.tle"
+    path.write_text("\n".join(circle_lines(1, "26001A", "26001.50000000", 90, 0, 0, 15)))
+    sky = PredictedSky(catalog=path, start="2026-01-01T12:00:00Z")
+    assert not sky.warnings
+    sky.positions("60d")
+    sky.positions("60d5h")
+    assert len(sky.warnings) == 1
+
+
+@pytest.mark.long
+def test_simulation_has_the_sky_of_its_plan_and_its_present() -> None:
+    scenario = {"constellation": "D:8000:55:8/2/1", "stations": ["London"], "duration": "20s"}
+    with Simulation(scenario) as mesh:
+        mesh.run_for(2)
+        assert mesh.sky.graph().size() > 0
+        assert nx.utils.graphs_equal(mesh.sky.graph(), mesh.plan.snapshot(mesh.now))
+        assert nx.utils.graphs_equal(mesh.sky.graph(), mesh.sky.graph(2))
+    with Simulation({"members": ["a"]}) as mesh, pytest.raises(MeshError, match="no sky"):
+        mesh.sky.graph()
+
+
+@pytest.mark.long
+def test_simulation_has_the_version_of_the_sky_that_is_in_effect(tmp_path: Path) -> None:
+    for number, name in enumerate(("old", "new"), 1):
+        lines = circle_lines(number, f"2600{number}A", "26001.50000000", 90, 0, 90 * number, 15)
+        (tmp_path / f"{name}.tle").write_text("\n".join((name, *lines)))
+    scenario = {"catalog": tmp_path / "old.tle", "stations": ["north=90,0"], "duration": "20m"}
+    with Simulation(scenario, actions=["publish-sky"]) as mesh:
+        mesh.publish_sky("north", str(tmp_path / "new.tle"), add=True, effective="10m")
+        assert "new" not in mesh.sky.graph(possible=True)
+        with pytest.raises(MeshError, match="another version"):
+            mesh.sky.contacts("15m")
+        mesh.run_until("11m")
+        assert "new" in mesh.sky.graph()
