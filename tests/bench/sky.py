@@ -1,4 +1,4 @@
-"""Measures orbit propagation and catalogue parsing against the sgp4 package and NumPy."""
+"""Measures propagation and catalogue parsing against sgp4 and NumPy, and the sky's graphs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import io
 import math
 from collections.abc import Callable
 from functools import partial
+from statistics import median
 
 import numpy as np
 from sgp4 import omm
@@ -23,7 +24,9 @@ from meshd.orbits.sky import (
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, j2_rates_rad_s, mean_motion_rad_s
 from meshd.orbits.sky.timescale import IntArray, julian_dates
 from meshd.orbits.sky.walker import Shell
-from tests.bench.measure import Row, compare, median_s
+from sim.examples import motifs
+from sim.research.population import largest_cities
+from tests.bench.measure import Row, compare, measure_process, median_s
 
 READ = 8_325
 """Number of element sets to parse: the size of Starlink's catalogue in September 2025."""
@@ -42,7 +45,19 @@ def rows() -> list[Row]:
     results.append(
         Row("build the preset odc-1m, with names", median_s(lambda: sky_from_preset("odc-1m")))
     )
-    return [*results, *reading()]
+    return [*results, *reading(), *graphs()]
+
+
+def graphs() -> list[Row]:
+    """Time the first graph in a new process, and the paths between all cities under one motif."""
+    program = "import sim; print(sim.PredictedSky('starlink-1').graph().size())"
+    first_s = median(measure_process("-c", program).cpu_s for _ in range(3))
+    places = [f"{city.latitude_deg},{city.longitude_deg}" for city in largest_cities(1_000)]
+    motif_s = median_s(partial(motifs.paths, motifs.possible_km(places), ((0, 1), (1, 0))))
+    return [
+        Row("first graph of starlink-1, with imports", first_s),
+        Row("one motif: 1,600 satellites, 1,000 cities", motif_s),
+    ]
 
 
 def numpy_states(at: IntArray) -> Callable[[], object]:
