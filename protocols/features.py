@@ -48,6 +48,15 @@ A node lists `sky-rules.4@SECONDS` only if that version changes its links.
 SKY_RULES_3_ONLY = "sky-rules.3.only"
 """Feature of a node that has `V5`, but was told to stay on version 3 of the sky rules."""
 
+SKY_RULES_5 = "sky-rules.5"
+"""Name of version 5 of the sky rules, which every node with `V7` can use.
+
+A node lists `sky-rules.5@SECONDS` only if that version changes its constellation or links.
+"""
+
+SKY_RULES_4_ONLY = "sky-rules.4.only"
+"""Feature of a node that has `V7`, but was told to stay below version 5 of the sky rules."""
+
 WORKERS_2 = "workers.2"
 """Feature of a node whose workers support the kinds of program added after release 0.1.0.
 

@@ -145,7 +145,7 @@ def _versions(numbers: list[int]) -> str:
 
 
 def _plan(plan: dict[str, Any]) -> str:
-    is_earlier = plan.get("rules", "").startswith(("rules 1", "rules 2,", "rules 3,"))
+    is_earlier = plan.get("rules", "").startswith(("rules 1", "rules 2,", "rules 3,", "rules 4,"))
     rules = f"; {plan['rules']}" if is_earlier else ""
     return (
         f"{plan['contacts']} contacts of {plan['sites']} sites until {plan['end']} "

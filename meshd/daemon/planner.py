@@ -262,9 +262,15 @@ class PlanSource:
     """
 
     @property
+    def next_rules(self) -> int:
+        """The version of the sky rules that follows this source's. Presets skip version 4."""
+        skips = self.policy.rules == 3 and not self.sky.has_own_satellites
+        return 5 if skips else self.policy.rules + 1
+
+    @property
     def switchovers(self) -> dict[int, Instant | None]:
         """The instant at which each version that follows one of `earlier_rules` takes effect."""
-        versions = (earlier.policy.rules + 1 for earlier in self.earlier_rules)
+        versions = (earlier.next_rules for earlier in self.earlier_rules)
         return {version: self.updates.rules_since.get(version, 0) for version in versions}
 
     @property
@@ -360,14 +366,15 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
 
     def by(rules: int) -> PlanSource:
         loaded = preset or load_sky(config.catalog, stations, rules)
-        return PlanSource(loaded.sky, policy_with(loaded.sky, given | {"rules": rules}), loaded)
+        policy = policy_with(loaded.sky, given | {"rules": rules})
+        if config.bookings:
+            loaded = load_bookings(config.bookings, loaded, policy)
+        return PlanSource(loaded.sky, policy, loaded)
 
     source = by(given.get("rules", SKY_RULES))
-    if source.loaded and config.bookings:  # no release with earlier rules has bookings
-        loaded = load_bookings(config.bookings, source.loaded, source.policy)
-        return _with_setting_warnings(PlanSource(loaded.sky, source.policy, loaded), given)
+    oldest = 4 if config.bookings else 1  # no release with earlier rules has bookings
     versions = [source]
-    for rules in range(SKY_RULES - 1, 0, -1) if both_rules and "rules" not in given else ():
+    for rules in reversed(range(oldest, SKY_RULES)) if both_rules and "rules" not in given else ():
         with suppress(InputError):  # if these rules reject the files, no daemon can be using them
             if (earlier := by(rules)).ids != versions[0].ids:
                 versions.insert(0, earlier)

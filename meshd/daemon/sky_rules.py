@@ -1,11 +1,10 @@
 """Agreement among the daemons of a mesh on the version of the sky rules that they plan with.
 
 The sky rules (`meshd/orbits/sky/rules.py`) determine how element files become a constellation and
-its links. Release 0.1.0 knows only version 1, release 0.2.0 also version 2, and releases 0.3.0 and
-0.4.0 also version 3. While any member lacks a version, all members use the one before it. Once all
-support it, each daemon proposes a switchover instant in its presence record, and the earliest
-proposal wins. A new home starts on the latest version (written as "since 0"), and a home left by an
-earlier release on the version that it used.
+its links, and that module lists the releases that know each version. While any member lacks a
+version, all members use the one before it. Once all support it, each daemon proposes a switchover
+instant in its presence record, and the earliest proposal wins. A new home starts on the latest
+version (written as "since 0"), and a home left by an earlier release on the version that it used.
 """
 
 from __future__ import annotations
@@ -36,15 +35,18 @@ from protocols.features import (
     SKY_RULES_3,
     SKY_RULES_3_ONLY,
     SKY_RULES_4,
+    SKY_RULES_4_ONLY,
+    SKY_RULES_5,
     STREAMS,
     V5,
+    V7,
 )
 from protocols.types import SECOND, Instant
 
-STATE = {2: "sky-rules", 3: "sky-rules-3", 4: "sky-rules-4"}
+STATE = {2: "sky-rules", 3: "sky-rules-3", 4: "sky-rules-4", 5: "sky-rules-5"}
 """Name of the file in the daemon's home that stores the agreed switchover to each version."""
 
-_NAMES = {2: SKY_RULES_2, 3: SKY_RULES_3, 4: SKY_RULES_4}
+_NAMES = {2: SKY_RULES_2, 3: SKY_RULES_3, 4: SKY_RULES_4, 5: SKY_RULES_5}
 """The name of each version in the feature that announces a switchover, `NAME@SECONDS`."""
 
 REVIEW_S = 0.5
@@ -85,7 +87,9 @@ def _latest_version(features: tuple[str, ...]) -> int:
         return 1
     if JOBS_3 not in features or SKY_RULES_2_ONLY in features:
         return 2
-    return 4 if V5 in features and SKY_RULES_3_ONLY not in features else 3
+    if V5 not in features or SKY_RULES_3_ONLY in features:
+        return 3
+    return 5 if V7 in features and SKY_RULES_4_ONLY not in features else 4
 
 
 def _since_in(feature: str, version: int) -> Instant | None:
@@ -105,7 +109,7 @@ def features_with(source: PlanSource | None, offered: Iterable[str]) -> tuple[st
 def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:
     """Return the basic node features, adjusted for the sky rules that this node supports.
 
-    A node started with `--link rules=1`, `2` or `3` disclaims the later versions, which keeps its
+    A node started with an earlier `--link rules=N` disclaims the later versions, which keeps its
     whole mesh on that one.
     """
     if source is None:
@@ -116,6 +120,8 @@ def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:
         return (*NODE_FEATURES, SKY_RULES_2_ONLY)
     if source.policy.rules == 3 and source.sky.has_own_satellites:
         return (*NODE_FEATURES, SKY_RULES_3_ONLY)
+    if source.policy.rules == 4 or (source.policy.rules == 3 and source.policy.differs_in_rules_5):
+        return (*NODE_FEATURES, SKY_RULES_4_ONLY)
     agreed = (_feature(version, at) for version, at in source.switchovers.items() if at is not None)
     return (*NODE_FEATURES, *agreed)
 

@@ -266,13 +266,11 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         scenario = replace(scenario, catalog=str(catalog_of(run))).with_true_catalog(str(true_copy))
     asked = run.record.asked
     scenario = with_version_files(scenario, lambda name: str(run.path / _copy_of(name, asked)))
-    release = run.record.versions.get("meshd")
-    if scenario.link.rules is None and scenario.catalog and release in ("0.3.0", "0.4.0"):
-        scenario = replace(scenario, link=replace(scenario.link, rules=3))
-    if scenario.link.rules is None and release == "0.1.0":
-        # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
-        link = replace(scenario.link, rules=1 if is_old else 2)
-        scenario = replace(scenario, link=link)
+    release = run.record.versions.get("meshd", "")
+    # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
+    rules = {"0.1.0": 1 if is_old else 2, "0.3.0": 3, "0.4.0": 3, "0.5.0": 4, "0.6.0": 4}
+    if scenario.link.rules is None and release in rules:
+        scenario = replace(scenario, link=replace(scenario.link, rules=rules[release]))
     return build_topology(scenario, Path())
 
 

@@ -84,6 +84,12 @@ CONSTELLATIONS = (
         "meshd.orbits.contacts:FITTED_MAX",
     ),
     Limit(
+        "time between two selections of laser pairs, `step` or `tick`",
+        "meshd.orbits.contacts:STEP_MAX_NS",
+        "ns",
+        "bad-policy",
+    ),
+    Limit(
         "acquisition time under the `lattice` policy",
         "meshd.orbits.contacts:LATTICE_ACQUISITION_MAX_NS",
         "ns",

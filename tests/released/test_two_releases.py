@@ -258,15 +258,15 @@ def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMes
     mesh.start("a", *first, released=False)
     until(lambda: len(rules()) == 1 and rules().pop().startswith("rules 1, and 2 from"), 60)
     assert plans() == released
-    until(lambda: rules() == {"rules 4"} and len(plans()) == 1 and plans() != released, 60)
+    until(lambda: rules() == {"rules 5"} and len(plans()) == 1 and plans() != released, 60)
     assert meshd("ping", "b", home=mesh.folder / "a").code == 0
     mesh.start("b", *second, released=True)
     until(lambda: plans() == released, 60)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("mesh", ["0.4.0"], indirect=True)
-def test_a_catalogue_keeps_rules_3_until_all_have_rules_4(mesh: MixedMesh) -> None:
+@pytest.mark.parametrize("mesh", ["0.4.0", "0.6.0"], indirect=True)
+def test_a_catalogue_keeps_its_rules_until_all_have_the_latest(mesh: MixedMesh) -> None:
     epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
     sky = "--catalog", catalogue(mesh.folder, 60), "--epoch", epoch, "--speed", "60"
 
@@ -283,7 +283,7 @@ def test_a_catalogue_keeps_rules_3_until_all_have_rules_4(mesh: MixedMesh) -> No
     mesh.client("b").post("/v1/connect", address=mesh.address("a"))
     until(lambda: plans() == released, 60)
     mesh.start("a", *sky, "--satellite", "ONEWEB-0012", released=False)
-    until(lambda: rules() == {"rules 4"} and len(plans()) == 1 and plans() != released, 60)
+    until(lambda: rules() == {"rules 5"} and len(plans()) == 1 and plans() != released, 60)
     assert meshd("ping", "b", home=mesh.folder / "a").code == 0
     mesh.start("b", *sky, "--satellite", "ONEWEB-0010", released=True)
     until(lambda: plans() == released, 60)
@@ -307,14 +307,20 @@ def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMe
 
 
 @pytest.mark.extended
-@only_0_2_0
-def test_a_formation_keeps_rules_2_until_all_have_rules_3(mesh: MixedMesh) -> None:
+@pytest.mark.parametrize(
+    ("mesh", "rules", "link"),
+    [("0.2.0", 2, ()), ("0.6.0", 4, ("--link", "acquisition=40s", "--link", "tick=1m"))],
+    indirect=["mesh"],
+)
+def test_a_formation_keeps_its_rules_until_all_have_the_latest(
+    mesh: MixedMesh, rules: int, link: tuple[str, ...]
+) -> None:
     epoch = f"2026-01-01T12:00:00Z@{format_time(MissionClock().now())}"
-    sky = "--constellation", "suncatcher", "--epoch", epoch, "--speed", "60"
+    sky = "--constellation", "suncatcher", "--epoch", epoch, "--speed", "60", *link
     old, new = mesh.folder / "old.plan", mesh.folder / "new.plan"
-    words = "topology", *sky[:2], "--from", "2026-01-01T12:00:00Z"
+    words = "topology", *sky[:2], "--from", "2026-01-01T12:00:00Z", *link
     mesh.released(*words, "--save", str(old))
-    assert meshd(*words, "--link", "rules=2", "--save", str(new)).code == 0
+    assert meshd(*words, "--link", f"rules={rules}", "--save", str(new)).code == 0
     assert old.read_bytes() == new.read_bytes()
 
     def policies() -> set[str]:

@@ -84,6 +84,12 @@ def intersect(left: Intervals, right: Intervals) -> Intervals:
 
     Either set may hold several intervals per pair.
     """
+    common = intersect_by_row(left, right)
+    return common._replace(pair=right.pair[common.pair])
+
+
+def intersect_by_row(left: Intervals, right: Intervals) -> Intervals:
+    """Intersect two sets of intervals, and give each result its row in `right` as its `pair`."""
     low = np.searchsorted(right.pair, left.pair, side="left")
     high = np.searchsorted(right.pair, left.pair, side="right")
     row = np.repeat(np.arange(left.pair.size), high - low)
@@ -91,7 +97,7 @@ def intersect(left: Intervals, right: Intervals) -> Intervals:
     match = low[row] + offset
     begin = np.maximum(left.begin[row], right.begin[match])
     finish = np.minimum(left.finish[row], right.finish[match])
-    return without_empty(Intervals(left.pair[row], begin, finish))
+    return without_empty(Intervals(match, begin, finish))
 
 
 def merge_adjacent(pieces: Intervals) -> Intervals:
@@ -133,27 +139,27 @@ def is_member(values: IntArray, ordered: IntArray) -> BoolArray:
     return np.asarray(ordered[at] == values)
 
 
-def is_resumed(intervals: Intervals) -> BoolArray:
-    """Return a mask of the intervals that resume a link after a short outage.
-
-    Such an interval starts less than `REACQUIRED_NS` after the end of the same pair's previous one.
-    The input must be sorted.
-    """
-    pair, begin, finish = intervals
-    follows = np.zeros(pair.size, dtype=bool)
-    follows[1:] = (pair[1:] == pair[:-1]) & (begin[1:] - finish[:-1] < REACQUIRED_NS)
-    return follows
-
-
-def after_acquisition(linked: Intervals, acquisition_ns: Duration) -> Intervals:
+def after_acquisition(
+    linked: Intervals, acquisition_ns: Duration, *, needs_lock: bool = True
+) -> Intervals:
     """Remove the acquisition time, in which laser terminals lock on, from each interval's start.
 
     After an outage shorter than `REACQUIRED_NS`, such as the Sun passing behind one satellite, the
     terminals have kept pointing at the predicted position and need at most `REACQUISITION_NS`.
+
+    Args:
+        linked: Sorted intervals. The terminals keep their peer between those of the same `pair`.
+        acquisition_ns: The time of a full acquisition.
+        needs_lock: Whether the interval before the outage must have been long enough for a full
+            acquisition. Asking whether it was itself reacquired would need unbounded history.
     """
-    return shrink(
-        linked, np.where(is_resumed(linked), min(REACQUISITION_NS, acquisition_ns), acquisition_ns)
-    )
+    pair, begin, finish = linked
+    is_resumed = np.zeros(pair.size, dtype=bool)
+    is_resumed[1:] = (pair[1:] == pair[:-1]) & (begin[1:] - finish[:-1] < REACQUIRED_NS)
+    if needs_lock:
+        is_resumed[1:] &= (finish - begin)[:-1] >= acquisition_ns
+    quick_ns = min(REACQUISITION_NS, acquisition_ns)
+    return shrink(linked, np.where(is_resumed, quick_ns, acquisition_ns))
 
 
 def overlapping_rows(

@@ -145,5 +145,5 @@ def _count_feasible(links: set[_Link], sky: Sky, policy: LinkPolicy, plan: Conta
     if epochs is not None:
         span = trajectory.start, trajectory.end
         visible = shrink_by_element_age(visible, pairs, epochs, span, sky.history)
-    usable = after_acquisition(visible, policy.acquisition_ns)
+    usable = after_acquisition(visible, policy.acquisition_ns, needs_lock=policy.uses_rules_5)
     return int(clip(usable, (plan.start, plan.start + 1)).pair.size)

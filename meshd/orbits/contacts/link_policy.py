@@ -17,6 +17,7 @@ import msgspec
 
 from meshd.base.intake.functions import UserFunction, is_function_name
 from meshd.base.names import did_you_mean
+from meshd.orbits.contacts.intervals import REACQUISITION_NS
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import parse_duration
@@ -33,7 +34,10 @@ STEP_MIN_NS = 100 * MILLISECOND
 """Minimum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
 STEP_MAX_NS = 24 * HOUR
-"""Maximum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
+"""Maximum interval between two selections of laser pairs (`LinkPolicy.step_ns` and `tick_ns`)."""
+
+STAY_NS = 30 * MINUTE
+"""Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
 
 FITTED_MAX = 120_000
 """Maximum number of satellites for which a multi-shell constellation defaults to `fitted`.
@@ -169,6 +173,22 @@ class LinkPolicy:
         return self.age_margin and self.rules >= 4
 
     @property
+    def has_uneven_tick(self) -> bool:
+        """Whether pairs are selected in ticks that do not divide `STAY_NS`."""
+        return self.isl in ("fitted", "nearest") and STAY_NS % self.tick_ns != 0
+
+    @property
+    def differs_in_rules_5(self) -> bool:
+        """Whether these settings can give other links from version 5 of the rules on."""
+        reacquires = self.isl not in ("lattice", "none") and self.acquisition_ns > REACQUISITION_NS
+        return reacquires or self.has_uneven_tick
+
+    @property
+    def uses_rules_5(self) -> bool:
+        """Whether version 5 of the rules applies, and can make a difference to the links."""
+        return self.rules >= 5 and self.differs_in_rules_5
+
+    @property
     def name(self) -> str:
         """The name of the method that selects laser pairs, as users write it."""
         return str(self.links or self.isl)
@@ -181,8 +201,11 @@ class LinkPolicy:
         release 0.1.0 is included only if it affects the links.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
-        if self.keeps_passes:
-            values["rules"] = self.rules  # version 4 changed the age margin under every `isl`
+        values["rules"] = min(self.rules, 4)
+        if self.uses_rules_5:
+            values["rules"] = 5
+        elif self.keeps_passes:
+            values["rules"] = 4  # version 4 changed the age margin under every `isl`
         elif self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice", "none"):
             del values["rules"]
         elif self.isl == "own" or (self.isl == "fitted" and self.rules == 3):
@@ -221,11 +244,12 @@ def policy_for(sky: Sky) -> LinkPolicy:
 
 
 def _by_rules_of(sky: Sky, policy: LinkPolicy) -> LinkPolicy:
-    """Keep a preset on version 3 of the rules, because version 4 concerns only catalogues.
+    """Keep a preset on version 3 of the rules, unless version 5 changes its links.
 
-    Its policy then has the same code as in release 0.4.0, and its daemons need no switchover.
+    Version 4 concerns only catalogues. The policy then has the same code as in release 0.4.0, and
+    its daemons need no switchover.
     """
-    is_same = policy.rules == 4 and not sky.has_own_satellites
+    is_same = policy.rules >= 4 and not (sky.has_own_satellites or policy.uses_rules_5)
     return replace(policy, rules=3) if is_same else policy
 
 
@@ -461,7 +485,7 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
     numbers = [p.min_elevation_deg, p.grazing_altitude_km, p.isl_rate_bps, p.ground_rate_bps]
     numbers += [limit for limit in limits if limit is not None]
     if not all(map(math.isfinite, numbers)):
-        raise InputError("bad-policy", f"a limit of the link policy is not finite: {p.code}")
+        raise InputError("bad-policy", f"a limit of the link policy is not finite: {p.name}")
     if not -5.0 <= p.min_elevation_deg < 90.0:
         raise InputError(
             "bad-policy", f"the minimum elevation must be in [-5, 90), not {p.min_elevation_deg}"
@@ -474,6 +498,8 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
         raise InputError("bad-policy", "the acquisition time must be from 0 to 10 minutes")
     if not STEP_MIN_NS <= p.step_ns <= STEP_MAX_NS or p.step_ns % MILLISECOND:
         raise InputError("bad-policy", "the step must be from 100ms to 24h, in whole milliseconds")
+    if p.tick_ns > STEP_MAX_NS and p.has_uneven_tick and p.uses_rules_5:
+        raise InputError("bad-policy", "the tick must be at most 24h")
     if p.tick_ns % (30 * SECOND):
         raise InputError(
             "bad-policy", "the tick must be a multiple of 30 s, the orbit sampling step"

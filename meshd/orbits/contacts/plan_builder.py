@@ -18,17 +18,19 @@ from meshd.orbits.contacts.geometry import VisibilityModel, visibility_model_of
 from meshd.orbits.contacts.intervals import (
     AGE_MARGIN_MAX_NS,
     NO_INTERVALS,
+    REACQUIRED_NS,
     Intervals,
     after_acquisition,
     clip,
     intersect,
+    intersect_by_row,
     is_member,
     merge_adjacent,
     shrink_by_element_age,
     sorted_intervals,
 )
 from meshd.orbits.contacts.laser_rates import by_distance
-from meshd.orbits.contacts.link_policy import LinkPolicy, check_policy
+from meshd.orbits.contacts.link_policy import STAY_NS, LinkPolicy, check_policy
 from meshd.orbits.contacts.obstructed import unobstructed
 from meshd.orbits.contacts.plan import (
     CONTACTS_MAX,
@@ -41,7 +43,7 @@ from meshd.orbits.contacts.plan import (
 from meshd.orbits.contacts.policies.booked import booked_intervals
 from meshd.orbits.contacts.policies.fitted import PairSelections
 from meshd.orbits.contacts.policies.ground import antenna_contacts, ground_site_pairs, lead_ns
-from meshd.orbits.contacts.policies.nearest import STAY_NS, NearestPairs
+from meshd.orbits.contacts.policies.nearest import NearestPairs
 from meshd.orbits.contacts.policies.own import own_runs
 from meshd.orbits.contacts.policies.plus_grid import LaserPairs, grid_pairs, listed_pairs
 from meshd.orbits.contacts.trajectory import IntArray, Trajectory, make_trajectory
@@ -53,7 +55,7 @@ from meshd.orbits.sky.propagate import PropagationFailure, Sgp4
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import InputError
-from protocols.types import HOUR, Duration, Instant
+from protocols.types import HOUR, Instant
 
 SELECTING = ("fitted", "nearest", "own")
 """The laser policies whose pairs of satellites change over time. The others have fixed pairs."""
@@ -114,10 +116,8 @@ def build_plan(
     last = None
     if known is not None and (known.sky_digest, known.policy_code) == (sky.digest, policy.code):
         last = _builder_of(known)
-    _, before, after = _reach(policy)
-    trajectory = make_trajectory(
-        sky, start - before, end + after, known=last.trajectory if last else None
-    )
+    span = _trajectory_span(policy, start, end)
+    trajectory = make_trajectory(sky, *span, known=last.trajectory if last else None)
     geometry = visibility_model_of(sky, policy, trajectory)
     selections = last.selections if last else PairSelections(sky, policy)
     nearest = NearestPairs(policy, geometry)
@@ -304,7 +304,7 @@ class PlanBuilder:
         """
         if self.policy.isl not in SELECTING:
             return NO_INTERVALS
-        span = (self.window[0] - _reach(self.policy)[0], self.window[1])
+        span = _selection_span(self.policy, *self.window)
         if self.policy.links is not None:
             return own_runs(self.sky, self.policy, *span)
         lasting = self.selections.runs(*span) if self.policy.isl == "fitted" else NO_INTERVALS
@@ -333,19 +333,27 @@ class PlanBuilder:
     def laser_contacts(self, pairs: LaserPairs) -> ContactColumns:
         """Compute the usable laser contacts of some pairs, sorted by pair and start time."""
         policy = self.policy
-        visible = self._visible(pairs.site_pairs())
-        if policy.isl in SELECTING:
-            keys = pairs.a * self.sky.n_satellites + pairs.b
-            own = is_member(self.selected.pair, keys)
-            selected = Intervals(*(column[own] for column in self.selected))
-            visible = intersect(
-                visible, selected._replace(pair=np.searchsorted(keys, selected.pair))
-            )
-        usable = after_acquisition(visible, policy.acquisition_ns)
-        contacts = self._contacts(pairs.a, pairs.b, usable, policy.isl_rate_bps)
+        contacts = self._contacts(pairs.a, pairs.b, self._locked(pairs), policy.isl_rate_bps)
         if policy.isl_full_rate_km is None:
             return contacts
         return by_distance(contacts, self.trajectory, policy.isl_full_rate_km)
+
+    def _locked(self, pairs: LaserPairs) -> Intervals:
+        """Return the intervals in which some pairs are selected, in view and locked on."""
+        policy = self.policy
+        visible = self._visible(pairs.site_pairs())
+        if policy.isl not in SELECTING:
+            return after_acquisition(visible, policy.acquisition_ns, needs_lock=policy.uses_rules_5)
+        keys = pairs.a * self.sky.n_satellites + pairs.b
+        own = is_member(self.selected.pair, keys)
+        pair, begin, finish = (column[own] for column in self.selected)
+        selected = Intervals(np.searchsorted(keys, pair), begin, finish)
+        if not policy.uses_rules_5:
+            linked = intersect(visible, selected)
+            return after_acquisition(linked, policy.acquisition_ns, needs_lock=False)
+        # Terminals keep their peer only while it stays selected, so each selection starts afresh.
+        locked = after_acquisition(intersect_by_row(visible, selected), policy.acquisition_ns)
+        return locked._replace(pair=selected.pair[locked.pair])
 
     def ground_contacts(self, satellites: IntArray) -> list[ContactColumns]:
         """Compute the contacts between the given satellites and all ground stations, in batches.
@@ -439,21 +447,26 @@ class PlanBuilder:
         return replace(plan, routing=policy.routing, booked=self.booked)
 
 
-def _reach(policy: LinkPolicy) -> tuple[Duration, Duration, Duration]:
-    """Return how far beyond its window the computation of a plan has to look.
+def _selection_span(policy: LinkPolicy, start: Instant, end: Instant) -> tuple[Instant, Instant]:
+    """Return the period whose laser pairs can affect the contacts of a window."""
+    start -= policy.acquisition_ns + (AGE_MARGIN_MAX_NS if policy.age_margin else 0)
+    if policy.uses_rules_5:
+        # An acquisition is quick if it follows a short outage, and that follows a full acquisition.
+        start -= REACQUIRED_NS + policy.acquisition_ns
+        if policy.has_uneven_tick:  # a tick's pairs depend on all longer-lived pairs that it meets
+            return start - start % policy.tick_ns, end + -end % policy.tick_ns
+    return start, end
 
-    Returns:
-        Three durations: how long before the window a link may begin that only becomes usable inside
-            it, and how long before and how long after the window positions are needed.
-    """
-    age_margin = AGE_MARGIN_MAX_NS if policy.age_margin else 0
-    lead = policy.acquisition_ns + age_margin
-    before = max(lead, lead_ns(policy))
-    after = max(age_margin, lead_ns(policy))
+
+def _trajectory_span(policy: LinkPolicy, start: Instant, end: Instant) -> tuple[Instant, Instant]:
+    """Return the period for which positions are needed to compute the contacts of a window."""
+    first, last = _selection_span(policy, start, end)
     if policy.isl in SELECTING:
-        before = max(before, lead + STAY_NS)
-        after = max(after, STAY_NS)
-    return lead, before, after
+        first -= STAY_NS
+        last += STAY_NS
+    elif policy.age_margin:
+        last += AGE_MARGIN_MAX_NS
+    return min(first, start - lead_ns(policy)), max(last, end + lead_ns(policy))
 
 
 def _differing(before: Intervals, after: Intervals) -> IntArray:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.orbits.contacts.intervals import BoolArray, Intervals, is_resumed
+from meshd.orbits.contacts.intervals import BoolArray, Intervals, merge_adjacent, sorted_intervals
 from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import HOUR, MINUTE, Instant
 
@@ -22,9 +22,9 @@ class TopologyMetrics(NamedTuple):
     degree: float
     """Mean number of laser links per satellite, averaged over time."""
     acquisitions_per_satellite_hour: float
-    """Mean number of times per hour that a satellite points a laser terminal at a new peer.
+    """Mean number of times per hour that a satellite locks a laser terminal on to a peer.
 
-    Reacquiring the same peer within two minutes does not count.
+    Reacquiring the same peer after an outage counts too.
     """
     lasers: int
     """Number of laser contacts in the plan."""
@@ -51,13 +51,10 @@ def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
 
 
 def _acquisitions(plan: ContactPlan, laser: BoolArray) -> int:
-    """Count the laser contacts that start inside the window and do not resume a recent one."""
+    """Count the laser contacts that start inside the window, except mere changes of rate."""
     pair = plan.a[laser].astype(np.int64) * plan.n_sites + plan.b[laser]
-    begin = plan.begin[laser]
-    finish = plan.finish[laser]
-    order = np.lexsort((begin, pair))
-    links = Intervals(pair[order], begin[order], finish[order])
-    return int(((links.begin > plan.start) & ~is_resumed(links)).sum())
+    links = merge_adjacent(sorted_intervals(Intervals(pair, plan.begin[laser], plan.finish[laser])))
+    return int((links.begin > plan.start).sum())
 
 
 def _samples(plan: ContactPlan) -> list[Instant]:

@@ -9,7 +9,6 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import connected_components
 
-from meshd.orbits.contacts.intervals import REACQUIRED_NS
 from meshd.orbits.contacts.topology_metrics import SAMPLES_MAX, TopologyMetrics
 from meshd.orbits.lattice.lattice import Lattice
 from meshd.orbits.sky.timescale import DAY
@@ -106,10 +105,5 @@ def _largest_component(lattice: Lattice, at: Instant) -> float:
 def _follow(lattice: Lattice, site: int, start: Instant, end: Instant) -> tuple[int, int, int]:
     """Return a satellite's number of laser contacts, their total duration and its acquisitions."""
     contacts = [c for c in lattice.contacts_of(site, start, end) if not lattice.is_station(c.peer)]
-    ended: dict[int, Instant] = {}
-    acquisitions = 0
-    for contact in contacts:
-        is_resumed = contact.peer in ended and contact.begin - ended[contact.peer] < REACQUIRED_NS
-        acquisitions += contact.begin > start and not is_resumed
-        ended[contact.peer] = contact.finish
+    acquisitions = sum(contact.begin > start for contact in contacts)
     return len(contacts), sum(c.finish - c.begin for c in contacts), acquisitions

@@ -99,15 +99,11 @@ class Catalog:
 def object_id_of(text: str) -> str:
     """Normalise an international designator to the OMM form: `19074B` becomes `2019-074B`.
 
-    NASA's `1998-067-A` loses its second hyphen.
-
     Returns "" for placeholders without a digit, such as `UNKNOWN`.
     """
     word = text.strip().upper()
     if short := re.fullmatch(r"(\d\d)([ \d]{3}) *([A-Z]{0,3})", word):
         return f"{19 + (short[1] < '57')}{short[1]}-{short[2].replace(' ', '0')}{short[3]}"
-    if full := re.fullmatch(r"(\d{4}-\d{3})[- ]([A-Z]{1,3})", word):
-        return full[1] + full[2]
     return word if re.search(r"\d", word) else ""
 
 

@@ -16,8 +16,8 @@ from typing import NamedTuple
 import numpy as np
 
 from meshd.base.names import fold
-from meshd.orbits.sky.elements import Elements, object_id_of
-from meshd.orbits.sky.rules import NO_NUMBER
+from meshd.orbits.sky.elements import Elements
+from meshd.orbits.sky.rules import NO_NUMBER, SKY_RULES, designator_of
 from meshd.orbits.sky.tables import Segment
 from meshd.orbits.sky.timescale import FloatArray
 from protocols.types import SECOND, Instant
@@ -57,11 +57,11 @@ def ids_of(number: int, object_id: str) -> set[str]:
     return ids | {object_id} if _DESIGNATOR.fullmatch(object_id) else ids
 
 
-def id_in(text: str) -> str:
+def id_in(text: str, rules: int = SKY_RULES) -> str:
     """Return the catalogue number or designator that a text such as `NORAD-25544` gives, or ""."""
     if found := re.fullmatch(r"(?:norad-?)?(\d{1,9})", fold(text), re.ASCII):
         return "".join(ids_of(int(found[1]), ""))
-    return "".join(ids_of(0, object_id_of(text)))
+    return "".join(ids_of(0, designator_of(text, rules)))
 
 
 def match_ephemerides(segments: Sequence[Segment], elements: Sequence[Elements]) -> Matched:

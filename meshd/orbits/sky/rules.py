@@ -13,21 +13,26 @@ All nodes of a mesh must use the same version:
    are the rules of releases 0.3.0 and 0.4.0.
 4. In a catalogue, `fitted` and `nearest` break ties by hashes of the satellites' names instead of
    their indices, so that adding or removing one moves few links. The margin for old elements
-   leaves the middle of each ground pass. Presets keep version 3.
+   leaves the middle of each ground pass. Presets keep version 3. These are the rules of releases
+   0.5.0 and 0.6.0.
+5. Laser terminals reacquire quickly only if they had locked on and their pair has stayed selected.
+   Neither that nor the pairs of a tick depend on the plan's window. `1998-067-A` is read as a
+   designator. Presets use this version only if it can change their links.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import fields, replace
 from typing import Any, NamedTuple
 from unicodedata import normalize
 
 from meshd.base.names import fold
-from meshd.orbits.sky.elements import Elements, RejectedEntry, print_of
+from meshd.orbits.sky.elements import Elements, RejectedEntry, object_id_of, print_of
 from protocols.types import MICROSECOND
 
-SKY_RULES = 4
+SKY_RULES = 5
 """The latest and default version of the rules for ordering and linking satellites."""
 
 NO_NUMBER = (0, 99_999)
@@ -59,6 +64,13 @@ class Identified(NamedTuple):
     """Each satellite's element sets, sorted by epoch and all given the same name."""
     refused: list[RejectedEntry]
     cautions: list[str]
+
+
+def designator_of(text: str, rules: int) -> str:
+    """Normalise a designator like `object_id_of`, and from version 5 on NASA's `1998-067-A` too."""
+    word = object_id_of(text)
+    parted = re.fullmatch(r"(\d{4}-\d{3})[- ]([A-Z]{1,3})", word)
+    return parted[1] + parted[2] if parted and rules >= 5 else word
 
 
 def identify(sets: Sequence[FiledSet]) -> Identified:

@@ -151,9 +151,15 @@ def test_true_of_date_agrees_with_the_iau_model_in_erfa() -> None:
 
 def test_nasas_spelling_of_a_designator_names_the_same_satellite() -> None:
     elements = f"{KVN}OBJECT_ID = 1998-067A\n"
-    sky = load(elements, oem("ISS", "1998-067-A")).sky
+    sky = load(elements, oem("ISS", "1998-067-A"), rules=5).sky
     assert sky.names == ("ISS",) and sky.index_of("1998-067-A") == 0
-    assert sky.digest == load(elements, oem("ISS", "1998-067A")).sky.digest
+    assert sky.digest == load(elements, oem("ISS", "1998-067A"), rules=5).sky.digest
+
+
+def test_rules_4_take_nasas_spelling_for_another_designator() -> None:
+    elements = f"{KVN}OBJECT_ID = 1998-067A\n"
+    for other in (oem("Station", "1998-067-A"), f"{KVN}OBJECT_ID = 1998-067-A\n"):
+        assert [load(elements, other, rules=rules).sky.n_satellites for rules in (4, 5)] == [2, 1]
 
 
 @pytest.mark.parametrize(

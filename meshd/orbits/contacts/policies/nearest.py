@@ -15,7 +15,7 @@ import numpy as np
 
 from meshd.orbits.contacts.geometry import VisibilityModel
 from meshd.orbits.contacts.intervals import NO_INTERVALS, Intervals, is_member, overlapping_rows
-from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.contacts.link_policy import STAY_NS, LinkPolicy
 from meshd.orbits.contacts.policies.kept import (
     KeptPairs,
     identities_of,
@@ -29,7 +29,7 @@ from meshd.orbits.kernels.contact_edges import SitePairs
 from meshd.orbits.kernels.matching import parts
 from meshd.orbits.kernels.visibility import CROSS
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
-from protocols.types import MINUTE, Duration, Instant
+from protocols.types import Duration, Instant
 
 _FIRST_RULES_RANGE_KM = 4_500.0
 """Maximum distance between candidate satellites under version 1 of the rules (release 0.1.0)."""
@@ -45,8 +45,6 @@ _SPEED_BIN_KM_S = 0.5
 
 _NEIGHBOURS_MAX = 64
 """Number of nearest neighbours that each satellite considers as laser peers."""
-STAY_NS = 30 * MINUTE
-"""Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
 
 _SAMPLES = 11
 """Number of evenly spaced instants in a selection period at which visibility is checked."""

@@ -79,7 +79,7 @@ FORMATS: tuple[Format, ...] = (
     Format(
         "operator ephemeris",
         re.compile(r"created:|ephemeris_start:"),
-        lambda d, _: parse_operator(d.text, d.file),
+        lambda d, rules: parse_operator(d.text, d.file, rules),
     ),
 )
 """All supported file formats, in the order in which they are tried on each line."""

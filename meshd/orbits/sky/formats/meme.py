@@ -15,6 +15,7 @@ import numpy as np
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.ephemeris_identity import id_in
 from meshd.orbits.sky.frames import to_teme
+from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.tables import Segment, Tabulated, check_table
 from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
@@ -39,7 +40,7 @@ _STAMP_DIGITS = 13
 """Number of leading digits in a timestamp (`YYYYDDDHHMMSS`); no other number has as many."""
 
 
-def parse_operator(text: str, file: str) -> Tabulated:
+def parse_operator(text: str, file: str, rules: int = SKY_RULES) -> Tabulated:
     """Parse an operator ephemeris into a single segment.
 
     A malformed record is rejected with its line number, and the others are kept.
@@ -77,7 +78,7 @@ def parse_operator(text: str, file: str) -> Tabulated:
     digest = hashlib.sha256(name.encode() + instants.tobytes() + states.tobytes()).hexdigest()
     in_teme = np.hstack(to_teme("EME2000", instants, states[:, :3], states[:, 3:]))
     ends = int(instants[0]), int(instants[-1])
-    number_in_name = id_in(match["number"] if match else name)
+    number_in_name = id_in(match["number"] if match else name, rules)
     segment = Segment(name, instants, in_teme, *ends, "hermite", DEGREE, digest, number_in_name)
     return Tabulated((segment,), tuple(refused))
 

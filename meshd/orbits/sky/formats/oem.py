@@ -251,7 +251,7 @@ def _segment(block: Block, at: list[int], rules: int) -> Segment:
         method=method,
         degree=degree,
         digest=digest,
-        object_id=id_in(meta.get("OBJECT_ID", "")),
+        object_id=id_in(meta.get("OBJECT_ID", ""), rules),
     )
 
 

@@ -22,12 +22,11 @@ from meshd.orbits.sky.elements import (
     RejectedEntry,
     check_elements,
     make_catalog,
-    object_id_of,
 )
 from meshd.orbits.sky.formats.keywords import Keywords
 from meshd.orbits.sky.formats.ndm_xml import ElementHandler, read_xml
 from meshd.orbits.sky.formats.tle import parse_lines
-from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.rules import SKY_RULES, designator_of
 from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 
@@ -277,7 +276,7 @@ def _elements(fields: Any, rules: int) -> Elements:
         is_tle = rules >= 3 and (key, value.upper()) == ("MEAN_ELEMENT_THEORY", "TLE")
         if value.upper().removesuffix(".0") not in allowed and not is_tle:
             raise InputError("bad-omm", complaint.format(value))
-    object_id = object_id_of(str(_field(fields, "OBJECT_ID", "")))
+    object_id = designator_of(str(_field(fields, "OBJECT_ID", "")), rules)
     norad_id = _number(
         fields, "NORAD_CAT_ID", 0 if object_id or fields.get("OBJECT_NAME") else None
     )
