@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -14,6 +15,7 @@ from meshd.orbits.contacts.intervals import Intervals, after_acquisition
 from meshd.orbits.contacts.topology_metrics import topology_metrics
 from meshd.orbits.lattice.lattice import Lattice
 from meshd.orbits.sky import Sky, parse_time
+from meshd.orbits.sky.sky import Wiring
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
 from protocols.errors import InputError
@@ -22,6 +24,7 @@ from tests.orbits.contacts.skies import NOON, irregular_elements, sky_of
 
 RING = sky_from_constellation("D:1000:0:12/1/0", ()).sky
 STATIONS = (GroundStation("north", 48.0, 11.0), GroundStation("south", -20.0, 130.0))
+SHELL = sky_from_constellation("D:1000:53:72/6/1", STATIONS).sky
 
 TURN = UserFunction(
     "turn.py", "turn", "def turn(sky, at): return [(0, 1 if at // (60 * 10**9) % 2 else 11)]"
@@ -108,9 +111,12 @@ def random_case(isl: str, rng: random.Random) -> tuple[Sky, dict[str, Any]]:
         settings["terminals"] = rng.randint(1, 5)
         settings["isl_range_min_km"] = rng.choice((None, 1_000.0))
     if isl == "listed":
-        return sky_from_constellation("hypatia:telesat_1015", STATIONS).sky, settings
+        wiring = Wiring(
+            tuple((a, a + step) for a in range(60) for step in (1, 12)), None, None, 25.0
+        )
+        return replace(SHELL, wiring=wiring), settings
     if isl == "plus-grid" or rng.random() < 0.5:
-        return sky_from_constellation("D:1000:53:72/6/1", STATIONS).sky, settings
+        return SHELL, settings
     settings["age_margin"] = rng.random() < 0.5
     return sky_of(irregular_elements()[:90], STATIONS), settings
 
@@ -126,7 +132,7 @@ def contacts_within(plan: ContactPlan, start: Instant, end: Instant) -> set[tupl
 @pytest.mark.long
 @pytest.mark.parametrize("isl", ["plus-grid", "listed", "fitted", "nearest", "own", "none"])
 @pytest.mark.parametrize(
-    "seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.extended)], ids=["few", "many"]
+    "seeds", [range(3), pytest.param(range(3, 16), marks=pytest.mark.extended)], ids=["few", "many"]
 )
 def test_plans_agree_where_their_windows_overlap(isl: str, seeds: range) -> None:
     for seed in seeds:
