@@ -15,7 +15,7 @@ from meshd.orbits.contacts.intervals import Intervals, after_acquisition
 from meshd.orbits.contacts.topology_metrics import topology_metrics
 from meshd.orbits.lattice.lattice import Lattice
 from meshd.orbits.sky import Sky, parse_time
-from meshd.orbits.sky.sky import Wiring
+from meshd.orbits.sky.formats.hypatia import FixedLinks
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
 from protocols.errors import InputError
@@ -111,10 +111,8 @@ def random_case(isl: str, rng: random.Random) -> tuple[Sky, dict[str, Any]]:
         settings["terminals"] = rng.randint(1, 5)
         settings["isl_range_min_km"] = rng.choice((None, 1_000.0))
     if isl == "listed":
-        wiring = Wiring(
-            tuple((a, a + step) for a in range(60) for step in (1, 12)), None, None, 25.0
-        )
-        return replace(SHELL, wiring=wiring), settings
+        pairs = tuple((a, a + step) for a in range(60) for step in (1, 12))
+        return replace(SHELL, wiring=FixedLinks(6, 12, pairs)), settings
     if isl == "plus-grid" or rng.random() < 0.5:
         return SHELL, settings
     settings["age_margin"] = rng.random() < 0.5
