@@ -31,10 +31,10 @@ def paths(possible: csr_array, motif: tuple[tuple[int, int], ...]) -> np.ndarray
     links = (possible * (chosen | chosen.T)).tocsr()
     links.eliminate_zeros()
     links.data = np.round(links.data * 1e3) * 1e3 + 1  # Metres, then three digits that count hops.
-    links.data[links.indices >= 1600] += 1e12  # This toll on downlinks keeps cities from relaying.
-    cost = csgraph.dijkstra(links, indices=range(1600, len(chosen)))[:, 1600:] - 1e12
-    cost[cost >= 1e12] = np.nan
-    return np.array([cost / 1e6, cost % 1e3])
+    links.data[links.indices >= 1600] = np.inf  # Cities do not relay, so downlinks are added last.
+    up = csgraph.dijkstra(links, indices=range(1600, len(chosen))).T.copy()
+    cost = np.array([(up[to.indices].T + to.data).min(1, initial=np.inf) for to in links[1600:]])
+    return np.where(np.isinf(cost), np.nan, [cost / 1e6, cost.clip(max=1e15) % 1e3])
 
 
 if __name__ == "__main__":
