@@ -43,6 +43,7 @@ from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, PacketId
 from sim.engine.host import Host
+from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.invariants.encryption import plain_text_of
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, post_letter, submit_job
@@ -106,7 +107,10 @@ def busy_world(seed: int) -> World:
 
 
 def alterations_in(world: World) -> Alterations:
-    nodes = tuple(world.host(name).id for name in "bac")
+    return alterations_among(tuple(world.host(name).id for name in "bac"))
+
+
+def alterations_among(nodes: tuple[str, ...]) -> Alterations:
     return Alterations({64: (*nodes, "ok"), 40: ("job-1", "job-9"), 59: (cid_of(b"\0"),)})
 
 
@@ -246,13 +250,7 @@ def trial(sample: Sample, messages: Sequence[bytes], seed: int, *, stranger: boo
     world = busy_world(seed)
     if stranger and sample.destination != STRANGER:
         sample = replace(sample, source=STRANGER)
-
-    def send(host: Host, effect: SendFrame) -> None:
-        encode_frame(effect.frame)
-        protocols.LINK.decode(effect.frame)
-        world.links.send(host, effect)
-
-    world.handlers[SendFrame] = send
+    check_sent_frames(world)
     world.run_until(sample.at - 1 - len(messages))
     for data in messages:
         deliver(world, sample, data)
@@ -261,6 +259,48 @@ def trial(sample: Sample, messages: Sequence[bytes], seed: int, *, stranger: boo
     world.run_for(4 * SECOND)
     world.kill(sample.source)
     world.run_for(12 * SECOND)
+    restart_all(world)
+
+
+def variants_of(world: World, message: Any, skipped: str | tuple[()] = ()) -> list[bytes]:
+    """Return a message's encoded alterations, except those whose label begins with `skipped`."""
+    nodes = tuple(host.id for host in world.hosts.values())
+    changes = alterations_among(nodes).of(plain(message), types.type_info(type(message)))
+    return [encode(value) for what, value in changes if not what.startswith(skipped)]
+
+
+def send_payload(world: World, source: str, destination: str, port: str, payload: bytes) -> None:
+    """Deliver a payload at once, in a packet from a neighbour."""
+    sender = world.host(source)
+    path = (world.now, world.now + MINUTE, 64, (Hop(sender.id, world.now),))
+    packet = Packet(PacketId("odd"), sender.id, world.host(destination).id, port, payload, *path)
+    deliver(world, Sample(Packet, packet, world.now, source, destination), encode(packet))
+    world.run_for(1)
+
+
+def begin_request(world: World, node: str, body: Any) -> list[Any]:
+    """Make a user's request, and return the list to which its answer will be appended."""
+    answers: list[Any] = []
+    watcher = RequestWatcher()
+    watcher.on_answer = answers.append
+    world.requests.ask(ClientRequest(node, body, "odd"), watcher)
+    world.run_for(1)
+    return answers
+
+
+def check_sent_frames(world: World) -> None:
+    """Make the world raise if a node sends a frame that others could not read."""
+
+    def send(host: Host, effect: SendFrame) -> None:
+        encode_frame(effect.frame)
+        protocols.LINK.decode(effect.frame)
+        world.links.send(host, effect)
+
+    world.handlers[SendFrame] = send
+
+
+def restart_all(world: World) -> None:
+    """Restart every node, and check that it can read all that it has stored."""
     for host in world.hosts.values():
         world.kill(host.name)
         assert check_rows(tuple(host.rows.items())).effects == []
