@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
-from functools import cache
 from pathlib import Path
 
-import meshd
-import protocols
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.terminal import print_warning
 from protocols.errors import InputError
@@ -38,6 +34,9 @@ EVENT_KINDS = frozenset(_NAMES.split())
 LISTED_PREFIXES = ("job-", "link-", "node-")
 """Prefixes for which `EVENT_KINDS` is complete, so that a guess such as "node-down" is refused."""
 
+CODES_FILE = Path(__file__).with_name("error_codes.txt")
+"""The file that lists the known error codes, one per line. `make docs` writes it."""
+
 
 def check_event_kind(kind: str, recent: Collection[str]) -> None:
     """Refuse an unknown kind of event, or warn of it if it may be an error code.
@@ -54,18 +53,6 @@ def check_event_kind(kind: str, recent: Collection[str]) -> None:
         return
     message = f"--only: {kind!r} is not a known kind of event"
     hint = did_you_mean(kind, known, 3) or "; run meshd events to see the recent kinds"
-    if kind.startswith(LISTED_PREFIXES) or kind not in _possible_codes():
+    if kind.startswith(LISTED_PREFIXES) or kind not in CODES_FILE.read_text("utf-8").split():
         raise InputError("usage", message + hint)
     print_warning(f"{message}, so it can only match an error with that code{hint}")
-
-
-@cache
-def _possible_codes() -> frozenset[str]:
-    """Return the string literals in the daemon's source that have the form of an error code.
-
-    Codes are written where they are raised, and have no registry that could be consulted instead.
-    """
-    folders = map(Path, (*meshd.__path__, *protocols.__path__))
-    sources = (path.read_bytes() for folder in folders for path in folder.rglob("*.py"))
-    literal = re.compile(rb'"([a-z]+(?:-[a-z0-9]+)+)"')
-    return frozenset(code.decode() for source in sources for code in literal.findall(source))

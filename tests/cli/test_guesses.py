@@ -176,10 +176,10 @@ def test_two_time_limits_are_refused(command: str) -> None:
         run_here(*command.split(), "--timeout", "5s", "--deadline=9s", "x.py")
 
 
-@pytest.mark.long
-def test_an_invented_kind_of_event_is_refused() -> None:
+@pytest.mark.parametrize("kind", ["peer-lost", "utf-8"])
+def test_an_invented_kind_of_event_is_refused(kind: str) -> None:
     with pytest.raises(InputError, match="not a known kind"):
-        check_event_kind("peer-lost", ())
+        check_event_kind(kind, ())
 
 
 @pytest.mark.long

@@ -1,15 +1,17 @@
-"""Write the generated pages of the manual: `make docs` runs this before it builds the site."""
+"""Write the manual's generated pages and the list of error codes, as `make docs` does first."""
 
 from __future__ import annotations
 
 import sys
 
+from meshd.cli.event_kinds import CODES_FILE
+from tests.docs.reference_errors import render_daemon_codes
 from tests.docs.reference_pages import PAGES, REFERENCE
 
 
 def main() -> None:
-    for name, render in PAGES.items():
-        path = REFERENCE / name
+    pages = {REFERENCE / name: render for name, render in PAGES.items()}
+    for path, render in (pages | {CODES_FILE: render_daemon_codes}).items():
         text = render()
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.write_text(text, encoding="utf-8")

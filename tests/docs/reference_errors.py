@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Collection
+from functools import cache
 from pathlib import Path
 
 import typer
@@ -74,16 +75,31 @@ def render() -> str:
     )
 
 
-def raised_codes() -> set[str]:
-    """Return every user-visible error code that the source passes to an error as a literal."""
-    first = (call.args[0] for call in _calls() if call.args)
-    texts = (str(each.value) for each in first if isinstance(each, ast.Constant))
+def render_daemon_codes() -> str:
+    """Return the codes that are raised, or are in the manual's tables for daemons, one per line."""
+    codes = {name for section in (MESH_CODES | WORK_CODES).values() for name in section}
+    codes |= raised_codes({*ERRORS, "ProtocolError", "Problem"})
+    for name in ("protocol.md", "health.md"):
+        text = (ROOT / "docs" / "reference" / name).read_text(encoding="utf-8")
+        for rows in re.findall(r"(?m)^\| code \|.*\n((?:\|.*\n)+)", text):
+            first_column = "".join(row.split("|")[1] for row in rows.splitlines())
+            codes.update(re.findall(r"`([a-z0-9-]+)`", first_column))
+    return "".join(f"{name}\n" for name in sorted(codes))
+
+
+def raised_codes(errors: Collection[str] = ERRORS) -> set[str]:
+    """Return every code that the source passes to one of these callables as a literal."""
+    texts = (text for name, text in _literal_arguments() if name in errors)
     return {text for text in texts if re.fullmatch(r"[a-z]+(-[a-z0-9]+)*", text)}
 
 
-def _calls() -> Iterator[ast.Call]:
-    for package in ("meshd", "protocols", "sim"):
-        for path in (ROOT / package).rglob("*.py"):
-            for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-                if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ERRORS:
-                    yield node
+@cache
+def _literal_arguments() -> set[tuple[str, str]]:
+    """Return the callable's name and the first argument of each call that begins with a literal."""
+    return {
+        (getattr(node.func, "id", ""), str(node.args[0].value))
+        for package in ("meshd", "protocols", "sim")
+        for path in (ROOT / package).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant)
+    }

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.reference_errors import CODES, raised_codes
+from meshd.cli.event_kinds import CODES_FILE
+from tests.docs.reference_errors import CODES, raised_codes, render_daemon_codes
 from tests.docs.reference_http_api import undescribed
 from tests.docs.reference_limits import LIMITS
 from tests.docs.reference_pages import PAGES, REFERENCE
@@ -36,6 +37,11 @@ def test_every_explained_code_is_in_the_source() -> None:
     source = "\n".join(_sources())
     refusals = {limit.refusal for limits in LIMITS.values() for limit in limits if limit.refusal}
     assert [code for code in sorted({*EXPLAINED, *refusals}) if f'"{code}"' not in source] == []
+
+
+@pytest.mark.long
+def test_the_shipped_error_codes_are_current() -> None:
+    assert CODES_FILE.read_text(encoding="utf-8") == render_daemon_codes(), "run: make docs"
 
 
 def test_every_field_and_parameter_of_the_http_api_is_described() -> None:
