@@ -136,7 +136,7 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     taken: Count | None = None
     """The number of leading shards that the host has taken, or None if it has taken all."""
     log_failures: Annotated[tuple[Count, ...], Meta(max_length=LOG_CHUNKS_MAX)] | None = None
-    """For each chunk of `log`, how many runs of its shard had failed before; None if all are 0."""
+    """The number of its shard's failed runs before each chunk of `log`, or None if all are 0."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

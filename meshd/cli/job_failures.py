@@ -20,7 +20,7 @@ class RetryFilter:
         self.recent = ""
         """The end of the text that has been let through."""
         self._runs: dict[tuple[int, bool], tuple[int, str, str]] = {}
-        """For each shard: its failures, the previous run's log, and the current run's log."""
+        """Each shard's number of failures, its previous run's log, and its current run's log."""
 
     def fresh(self, row: dict[str, Any]) -> str:
         """Return the text to print for an entry of the log."""

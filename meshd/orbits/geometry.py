@@ -97,6 +97,17 @@ class Geometry(ABC):
         """Return the names of sites to suggest for a misspelt node, besides those of members."""
         return ()
 
+    def locators(self, sites: Iterable[int | None]) -> list[int]:
+        """Return the sites, among these, that a sender needs in order to reach their nodes.
+
+        With a plan there are none, because gossip tells every node where all others are.
+        """
+        return []
+
+    def explain_unknown(self, message: str, far_advice: str) -> str:
+        """Return the message for an unknown name, with advice if it may exist beyond gossip."""
+        return message
+
     def is_satellite(self, site: int | None) -> bool:
         return site is not None and self.kinds[site] == "satellite"
 
@@ -291,6 +302,12 @@ class LatticeGeometry(Geometry):
 
     def suggested_names(self) -> Iterable[str]:
         return self.lattice.sky.suggested_names()
+
+    def locators(self, sites: Iterable[int | None]) -> list[int]:
+        return [site for site in sites if site is not None and site < len(self.names)]
+
+    def explain_unknown(self, message: str, far_advice: str) -> str:
+        return f"{message}; {far_advice}"
 
     def is_satellite(self, site: int | None) -> bool:
         return site is not None and site < self._satellite_count

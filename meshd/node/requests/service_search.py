@@ -167,10 +167,10 @@ class ServiceSearch:
 
     def _address_of(self, guardian: NamedNode) -> NodeId:
         """Return a guardian's id, or its site's address if a lattice could not route to the id."""
-        is_far = is_lattice(self._context) and guardian.node not in self._directory.members
-        return (
-            site_address(guardian.site) if is_far and guardian.site is not None else guardian.node
-        )
+        if guardian.node in self._directory.members:
+            return guardian.node
+        sites = self._directory.geometry.locators([guardian.site])
+        return next(map(site_address, sites), guardian.node)
 
 
 def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
@@ -183,19 +183,15 @@ def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
 
 def address_of(context: RequestContext, status: ServiceStatus) -> str:
     """Return the text by which any node finds a service. In a lattice, it lists the guardians."""
-    names = context.node.router.geometry.names
-    sites = (each.site for each in status.guardians if is_lattice(context))
-    listed = ",".join(names[site] for site in sites if site is not None and site < len(names))
+    geometry = context.node.router.geometry
+    sites = geometry.locators(each.site for each in status.guardians)
+    listed = ",".join(geometry.names[site] for site in sites)
     return f"{status.group}:{listed}" if listed else status.group
 
 
 def is_live(status: ServiceStatus) -> bool:
     """Return whether one of a service's own guardians reports it as running."""
     return not status.is_stopped and status.role != "observer"
-
-
-def is_lattice(context: RequestContext) -> bool:
-    return context.node.router.gossip_hops is not None
 
 
 def freshness(status: ServiceStatus) -> tuple[bool, bool, int, bool]:

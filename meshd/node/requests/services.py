@@ -25,7 +25,6 @@ from meshd.node.requests.service_search import (
     ServiceSearch,
     address_of,
     advertisers_of,
-    is_lattice,
     is_live,
 )
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
@@ -134,9 +133,8 @@ def unknown_service(context: RequestContext, name: str) -> NotFound:
     owned += ((each.definition.name, each.definition.user) for each in node.guarded.view())
     known = ", ".join(sorted({each for each, user in owned if context.caller.sees(user)}))
     message = f"this daemon has no service {name!r}; its services: {known or 'none'}"
-    if is_lattice(context):
-        message += "; for a far one with guardians, give the address that `service run` printed"
-    return NotFound("unknown-service", message)
+    advice = "for a far one with guardians, give the address that `service run` printed"
+    return NotFound("unknown-service", node.router.geometry.explain_unknown(message, advice))
 
 
 def may_have_guardians(context: RequestContext, name: str) -> bool:
@@ -184,10 +182,13 @@ def _await_guardians(
 ) -> Procedure[ServiceReported]:
     """Wait until a new service no longer needs this node, or warn that it still does."""
     definition = group.definition
-    gossip = Countdown(context, 0 if is_lattice(context) else GOSSIP_S)
-    must_leave = definition.in_orbit and context.node.router.directory.satellite(context.me) is None
+    directory = context.node.router.directory
+    gossip = Countdown(context, GOSSIP_S)
+    must_leave = definition.in_orbit and directory.satellite(context.me) is None
     yield WaitUntil(lambda: group.is_formed and not (must_leave and group.is_guardian), FORMATION_S)
-    yield WaitUntil(lambda: False, gossip.left_s)
+    # An address that lists the guardians' sites works at once, whereas a name has to spread first.
+    sites = directory.geometry.locators(map(directory.site, group.guardians))
+    yield WaitUntil(lambda: False, 0.0 if sites else gossip.left_s)
     if not group.is_formed:
         warnings.append(
             f"{definition.name} has not found its {definition.guardians} guardians yet; until it "

@@ -248,7 +248,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         return effects
 
     def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
-        """Also prepare to hand the service over if a state waits for room on this node."""
+        """Handle a turn's report, and prepare a handover if its state waits for room here."""
         if report.what == "delayed" and report.node == self._me and report.job in self._jobs:
             self._jobs[report.job].group.full_until = now + EXCLUDED_NS
         return super()._on_report(report, now)
