@@ -234,7 +234,10 @@ Code: TypeAlias = Annotated[str, Meta(max_length=64)]
 Text: TypeAlias = Annotated[str, Meta(max_length=TEXT_MAX)]
 """A bounded string of free text, such as a human-readable error message."""
 
-Count: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 40)]
+COUNT_MAX = 1 << 40
+"""Maximum value of a `Count`."""
+
+Count: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 """A non-negative count, size or sequence number."""
 
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=SLOTS_MAX)]

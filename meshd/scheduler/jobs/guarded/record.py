@@ -14,7 +14,7 @@ from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, hard_states
-from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_
+from protocols.bounds import COUNT_MAX, Cid_, Code, Count, Name, Nanoseconds, Node_
 from protocols.errors import UNREADABLE
 from protocols.guard import Members
 from protocols.jobspec import JobSpec
@@ -95,7 +95,7 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
     """The `latest` of the replaced value, which is committed even if this value never will be."""
     outcomes: Annotated[tuple[RequestOutcome, ...], Meta(max_length=REQUEST_IDS_MAX)] = ()
     """The outcomes of the most recent requests, oldest first."""
-    forgotten_turn: Annotated[int, Meta(ge=-1, le=1 << 40)] = -1
+    forgotten_turn: Annotated[int, Meta(ge=-1, le=COUNT_MAX)] = -1
     """The turn of the newest outcome that has been evicted, or -1 if none has."""
 
     def __post_init__(self) -> None:

@@ -55,7 +55,7 @@ from meshd.scheduler.jobs.services import (
 )
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import earliest
-from protocols.bounds import ROW_BYTES_MAX
+from protocols.bounds import COUNT_MAX, ROW_BYTES_MAX
 from protocols.errors import UNREADABLE, InputError, MeshError
 from protocols.types import Instant, JobId, NodeId
 
@@ -315,7 +315,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             return effects
         if self._trust.is_revoked(group.definition.origin):
             return effects + self._stop(service, "revoked", now)
-        if 0 < service.row.turns <= service.row.turn:
+        if service.row.turn >= (service.row.turns or COUNT_MAX):  # No record holds a later turn.
             return effects + self._stop(service, "", now)
         if group.missing_blobs:
             service.code = DAMAGED
