@@ -54,6 +54,7 @@ MILD_PROBLEMS = (
     "orbit-expired",
     "bookings-ending",
     "satellite-starved",
+    "lasers-unusable",
     "sky-behind",
     "blob-damaged",
     "certificate-expiring",

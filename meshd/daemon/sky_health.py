@@ -9,6 +9,7 @@ from meshd.daemon.api.schema import Problem, SkyLag
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from meshd.node.health.orbit import orbit_problems
+from meshd.orbits.contacts.plan_builder import unusable_laser_warnings
 from meshd.orbits.contacts.starvation import describe_starvation
 from meshd.orbits.sky.booked_passes import RUNNING_OUT_NS
 from meshd.orbits.sky.expiry import NOTICE_NS, Expiry, describe_expiries, expiries
@@ -38,6 +39,8 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
     if plan is not None and (message := describe_starvation(plan, source.policy)):
         advice = "to share the antennas, start every node with --ground fair"
         yield Problem("satellite-starved", message, advice)
+    for message in unusable_laser_warnings(plan) if plan is not None else ():
+        yield Problem("lasers-unusable", message, "give every node the same new settings")
     yield from _late_nodes(context, now)
 
 

@@ -114,14 +114,16 @@ class OfflineSource:
         now = MissionClock().now()
         rules = {**rules_of(self.link or ()), **self.functions}
         if self.plan:
-            for unused in sorted(rules.keys() - {"routing"}):
-                print_warning(f"link rule {unused} changes nothing: --plan has fixed contacts")
+            unused = [
+                f"link rule {name} changes nothing: --plan has fixed contacts"
+                for name in sorted(rules.keys() - {"routing"})
+            ]
             with working("reading the plan"):
                 text = read_user_text(Path(self.plan))
                 imported = (read_hdtn if is_hdtn(text) else read_ion)(text, now)
             routing = routing_of(with_user_functions(rules).get("routing"))
             plan = check_rule(replace(imported.plan, routing=routing))
-            imported = replace(imported, plan=plan)
+            imported = replace(imported, plan=plan, cautions=(*imported.cautions, *unused))
             names = tuple(plan.names[plan.index_of(name_of_place(place))] for place in places)
             return OfflineContext(names, plan.start, imported=imported)
         loaded = self.load(rules.get("rules", SKY_RULES))

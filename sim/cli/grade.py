@@ -29,6 +29,7 @@ from meshd.host.adapters.user_files import (
 from meshd.host.offline import OfflineSource
 from meshd.orbits.contacts import LinkPolicy, policy_with, rules_of
 from meshd.orbits.contacts.plan_builder import LaserCounts
+from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.sky import Sky, format_time, parse_duration
 from meshd.orbits.sky.walker import WALKER_EPOCH
 from meshd.queries.timeline import check_step
@@ -38,7 +39,7 @@ from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
 from sim.cli.judge import grade_placement
 
 PAIRING = ("terminals", "isl_range_min_km", "tick_ns", "rules")
-"""Link settings that +Grid ignores, but that the policies graded beside it follow."""
+"""Link settings that only some link policies follow, and that are checked for each row."""
 
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
 """Ground stations that exchange packets if `--stations` is not given."""
@@ -234,7 +235,11 @@ def _policies(
         policy_with(sky, rules | {"isl": n}) for n in names if sky.shells or n != "plus-grid"
     ]
     mine = [policy_with(sky, rules | {"isl": each, "step_ns": step}) for each in own]
-    return [replace(default, routing=None), *built_in, *mine]
+    policies = [replace(default, routing=None), *built_in, *mine]
+    for policy in policies:
+        for line in SettingUse(sky, policy).warnings(name for name in PAIRING if name in given):
+            print_status(f"meshsim: warning: in the row {policy.name}, {line}")
+    return policies
 
 
 def _grades(exam: Exam, policies: list[LinkPolicy], own: list[UserFunction]) -> list[Grade]:

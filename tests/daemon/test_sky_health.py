@@ -34,13 +34,13 @@ async def group(tmp_path: Path) -> AsyncIterator[DaemonGroup]:
         yield DaemonGroup(fleet)
 
 
-async def station(group: DaemonGroup, age_ns: int = 0, ground: str = "all") -> Daemon:
+async def station(group: DaemonGroup, age_ns: int = 0, **settings: object) -> Daemon:
     """Start the only station of a train of four satellites, whose elements have this age."""
     sets = (replace(e, epoch=T0 - age_ns) for e in sky_with(train("s", 4, 0.5, 15.1)).elements)
     file = group.folder.parent / "train.json"
     file.write_text(omm(tuple(sets)))
     sky = {"catalog": (str(file),), "stations": ("Pole=88,15",), "city": "Pole", "isl": "none"}
-    daemon = await group.up("a", Config(name="a", ground=ground, **sky))
+    daemon = await group.up("a", Config(name="a", **{"ground": "all", **sky, **settings}))
     await until(lambda: daemon.node.router.plan is not None)
     await until(lambda: len(daemon.node.router.directory.members) == 1)
     return daemon
@@ -49,7 +49,8 @@ async def station(group: DaemonGroup, age_ns: int = 0, ground: str = "all") -> D
 async def findings(daemon: Daemon) -> dict[str, str]:
     """Return the findings of `meshd doctor` about the sky, none of which may be a failure."""
     found = await trio.to_thread.run_sync(lambda: list(_daemon(Client(daemon.home))))
-    of_sky = [each for each in found if each.what.startswith(("orbit-", "satellite-", "sky-"))]
+    subjects = ("orbit-", "satellite-", "sky-", "lasers-")
+    of_sky = [each for each in found if each.what.startswith(subjects)]
     assert all(each.state == "warning" for each in of_sky)
     return {each.what: f"{each.found}; {each.advice}" for each in of_sky}
 
@@ -65,6 +66,13 @@ async def test_doctor_and_metrics_name_elements_that_run_out(
     samples = dict(line.rsplit(" ", 1) for line in daemon.api.metrics.text().splitlines())
     assert samples[f'meshd_orbits_running_out{{state="{state}"}}'] == "4.0"
     assert float(samples['meshd_orbit_expiry_seconds{satellite="s3"}']) == (T0 + left_ns) / SECOND
+
+
+@pytest.mark.long
+async def test_doctor_names_lasers_that_stay_down(group: DaemonGroup, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text("def links(sky, at):\n    return [(0, 1)]\n")
+    daemon = await station(group, isl=f"{tmp_path}/mine.py:links", link=("isl_range_max_km=0.001",))
+    assert "s0 to s1" in (await findings(daemon))["lasers-unusable"]
 
 
 async def test_doctor_suggests_fair_for_a_starving_satellite(group: DaemonGroup) -> None:

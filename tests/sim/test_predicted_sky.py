@@ -152,7 +152,7 @@ def test_million_gives_positions_routes_and_neighbourhoods() -> None:
 def test_link_function_may_be_an_object_and_its_hidden_pairs_get_a_warning() -> None:
     sky = sky_with(isl=lambda sky, at: [(0, 1), (0, 6)], step=30)
     assert sky.matrix()[:96, :96].nnz == 2
-    assert "never usable" in sky.warnings[-1]
+    assert "stay down" in sky.warnings[-1]
 
 
 @pytest.mark.parametrize("key", ["isl", "routing"])

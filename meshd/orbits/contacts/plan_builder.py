@@ -34,6 +34,7 @@ from meshd.orbits.contacts.link_policy import STAY_NS, LinkPolicy, check_policy
 from meshd.orbits.contacts.obstructed import unobstructed
 from meshd.orbits.contacts.plan import (
     CONTACTS_MAX,
+    WHOLE,
     ContactColumns,
     ContactPlan,
     PlanHeader,
@@ -240,6 +241,7 @@ def laser_counts(plan: ContactPlan, instants: Sequence[Instant]) -> LaserCounts 
 
 def unusable_laser_warnings(plan: ContactPlan) -> list[str]:
     """Return a warning if laser links that a user has asked for have no contact in a whole plan."""
+    plan = plan.cache.get(WHOLE, plan)  # A planned outage is no fault of the policy.
     builder = _builder_of(plan)
     if builder is None or not (expected := _expected_pairs(builder)).size:
         return []
@@ -250,17 +252,17 @@ def unusable_laser_warnings(plan: ContactPlan) -> list[str]:
         return []
     a, b = divmod(int(missing[0]), n)
     return [
-        f"{builder.policy.name} requests laser links that are never usable from "
+        f"{builder.policy.name} requests laser links that stay down from "
         f"{format_time(plan.start)} to {format_time(plan.end)} ({missing.size:,} found, such as "
         f"{plan.names[a]} to {plan.names[b]}): they are out of sight, beyond a limit, or not kept "
-        "long enough to be acquired; choose other pairs, or change the link settings"
+        "long enough to be acquired; if you need them then, change the pairs or the link settings"
     ]
 
 
 def _expected_pairs(builder: PlanBuilder) -> IntArray:
     """Return the keys of the laser pairs that a user would expect to link in a plan's window.
 
-    These are the pairs of a user's function, and fixed pairs if their range or slew is limited.
+    These are the pairs of a user's function, and fixed pairs if a setting limits their geometry.
     `fitted` and `nearest` select only pairs that can link.
     """
     policy = builder.policy
@@ -269,6 +271,7 @@ def _expected_pairs(builder: PlanBuilder) -> IntArray:
         pair, begin, finish = builder.selected
         return np.unique(pair[(start < finish) & (begin + policy.acquisition_ns < end)])
     is_limited = policy.isl_range_max_km is not None or policy.slew_max_deg_s is not None
+    is_limited |= policy.grazing_altitude_km > LinkPolicy().grazing_altitude_km
     if policy.isl in SELECTING or not is_limited:
         return NO_INTERVALS.pair
     pairs = builder.laser_pairs()
