@@ -36,11 +36,12 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
         advice = f"book more passes: meshd elements --bookings FILE --at TIME {authority}"
         yield Problem("bookings-ending", message, advice)
     plan = context.node.router.plan
-    if plan is not None and (message := describe_starvation(plan, source.policy)):
-        advice = "to share the antennas, start every node with --ground fair"
-        yield Problem("satellite-starved", message, advice)
-    for message in unusable_laser_warnings(plan) if plan is not None else ():
-        yield Problem("lasers-unusable", message, "give every node the same new settings")
+    if plan is not None:
+        if message := describe_starvation(plan, source.policy):
+            advice = "to share the antennas, start every node with --ground fair"
+            yield Problem("satellite-starved", message, advice)
+        for message in unusable_laser_warnings(plan):
+            yield Problem("lasers-unusable", message, "give every node the same new settings")
     yield from _late_nodes(context, now)
 
 
