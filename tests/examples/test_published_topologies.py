@@ -5,10 +5,14 @@ from __future__ import annotations
 from itertools import combinations, product
 
 import networkx as nx
+import numpy as np
 import pytest
 
+from meshd.orbits.sky.stations import great_circle_km
 from sim.examples.motifs import paths, possible_km
 from sim.examples.temporary_links import gain_ms
+from sim.research.motif_paths import stretch_and_hops
+from sim.research.population import largest_cities
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
@@ -34,3 +38,12 @@ def test_the_paths_of_a_motif_are_those_of_networkx_without_relaying_cities() ->
 
 def test_temporary_links_gain_about_as_much_as_was_published() -> None:
     assert gain_ms("Sydney", "Sao Paulo", 1500) == pytest.approx(16.83, abs=1)
+
+
+def test_a_motif_is_scored_only_if_it_connects_all_cities() -> None:
+    cities = largest_cities(3)
+    km = np.array([[great_circle_km(a.station, b.station) for a in cities] for b in cities])
+    found = np.array([2 * km, np.full((3, 3), 5)])
+    assert stretch_and_hops(found, cities) == pytest.approx((2, 5))
+    found[:, 0, 2] = np.nan
+    assert stretch_and_hops(found, cities) == (np.inf, np.inf)

@@ -113,7 +113,8 @@ def python_names(root: Path) -> list[str]:
     """Return the sorted lines of the code that is imported, whose manual is below `root`."""
     pages = [*root.glob("*.md"), *(root / "docs").rglob("*.md")]
     texts = [page.read_text("utf-8") for page in pages if page.name != PAGE]
-    scripts = [*root.glob("sim/experiments/*.py"), *root.glob("meshd/examples/*.py")]
+    folders = "sim/experiments", "sim/examples", "meshd/examples"
+    scripts = [script for folder in folders for script in root.glob(f"{folder}/*.py")]
     sources = [script.read_text("utf-8") for script in scripts]
     sources += [block for text in texts for block in _FENCED.findall(text)]
     plugin = (root / "sim/pytest_plugin.py").read_text("utf-8")
