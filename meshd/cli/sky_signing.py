@@ -7,13 +7,13 @@ keeps a copy, because each manifest replaces the one before it on all nodes.
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from meshd.base.intake.text import Document
 from meshd.cli.operator import publish_statements
 from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import write_atomically
@@ -21,8 +21,9 @@ from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.orbits.sky.changes import NewElements
 from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of, orbits_of
 from meshd.orbits.sky.places import point_of
+from meshd.orbits.sky.rules import SKY_RULES, UPDATE_RULES_MIN
 from meshd.orbits.sky.signing_check import Intent, check_manifest, unwanted
-from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
+from meshd.orbits.sky.sources import sky_from_update
 from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import MALFORMED, MeshError
 from protocols.record import Orbit
@@ -68,11 +69,13 @@ def _publish_prepared(
     ]
     if not bodies:
         return answer
-    intent = _intent(request, parse_time(request.get("at", answer["at"])))
+    at = parse_time(request.get("at", answer["at"]))
     match bodies:
         case [SkyManifest(versions=versions) as manifest]:
             signed = _signed(folder / SIGNED, versions, previous, force="force" in request)
-            check_manifest(versions, signed, intent, client.blob)
+            _verify(
+                request, at, lambda intent: check_manifest(versions, signed, intent, client.blob)
+            )
             publish_statements(client, authority, (manifest,), _now(client), SKY_TTL_NS)
             try:
                 write_atomically(folder / SIGNED, msgspec.json.encode(versions))
@@ -81,9 +84,10 @@ def _publish_prepared(
                 answer["warnings"] = [*answer.get("warnings", ()), warning]
         case _:
             orbits = tuple(each for each in bodies if isinstance(each, Orbit))
-            if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):
+            if len(orbits) < len(bodies) or any(each.at != at for each in orbits):
                 raise unwanted("other statements")
-            intent.check([NewElements(elements_of(each)) for each in orbits])
+            changes = [NewElements(elements_of(each)) for each in orbits]
+            _verify(request, at, lambda intent: intent.check(changes))
             publish_statements(client, authority, orbits, _now(client), ORBIT_TTL_NS)
     return answer
 
@@ -92,7 +96,7 @@ def _publish_unchecked(
     client: Client, authority: CertificateAuthority, request: dict[str, Any]
 ) -> dict[str, Any]:
     """Publish every element set of some files through a daemon of 0.4.0, which prepares nothing."""
-    loaded = _newest_in(request["documents"])
+    loaded = sky_from_update(request["documents"], UPDATE_RULES_MIN).newest()
     if loaded.sky.segments:
         raise MeshError(
             "older-nodes", "ephemerides need a daemon of release 0.5.0: upgrade this one"
@@ -108,18 +112,26 @@ def _publish_unchecked(
     }
 
 
-def _newest_in(texts: dict[str, str]) -> LoadedSky:
-    return sky_from_documents([Document(name, text) for name, text in texts.items()]).newest()
-
-
 def _now(client: Client) -> Instant:
     return parse_time(client.get("/v1/status")["mission_time"])
 
 
-def _intent(request: dict[str, Any], at: Instant) -> Intent:
+def _verify(request: dict[str, Any], at: Instant, check: Callable[[Intent], None]) -> None:
+    """Raise "bad-version" unless a check passes under some sky rules that the daemon may use."""
+    for rules in range(SKY_RULES, UPDATE_RULES_MIN - 1, -1):
+        try:
+            check(_intent(request, at, rules))
+            return
+        except MeshError as error:
+            if error.code != "bad-version" or rules == UPDATE_RULES_MIN:
+                raise
+
+
+def _intent(request: dict[str, Any], at: Instant, rules: int) -> Intent:
+    texts = request.get("documents")
     return Intent(
         at,
-        _newest_in(request["documents"]).sky if request.get("documents") else None,
+        sky_from_update(texts, rules).newest().sky if texts else None,
         complete="complete" in request,
         stations=[point_of(place) for place in request.get("stations", ())],
         closed=request.get("close", ()),

@@ -14,7 +14,6 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshd.base.intake.text import Document
 from meshd.core import ElementsReceived, Note
 from meshd.daemon.api.schema import (
     ElementsAnswer,
@@ -38,7 +37,7 @@ from meshd.orbits.sky.element_schedule import (
     merge_horizon,
 )
 from meshd.orbits.sky.elements import Elements, RejectedEntry, check_elements
-from meshd.orbits.sky.sources import sky_from_documents
+from meshd.orbits.sky.sources import sky_from_update
 from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import InputError, MeshError
 from protocols.types import Instant
@@ -145,7 +144,7 @@ class ElementUpdater:
         now = self._clock.now()
         at = parse_time(request.at, now)
         check_time(at, now)
-        elements, refused = await _read(request.documents)
+        elements, refused = await _read(request.documents, source.policy.rules)
         update = ElementUpdate(at, elements, (Provenance("", now),) * len(elements))
         rejected = await self._apply(update, by_name=False)
         answer = answer_of(at, len(elements) - len(rejected), (*refused, *rejected))
@@ -195,13 +194,12 @@ class ElementUpdater:
 
 
 async def _read(
-    documents: Mapping[str, str],
+    documents: Mapping[str, str], rules: int
 ) -> tuple[tuple[Elements, ...], tuple[RejectedEntry, ...]]:
     """Parse element files in a thread; return each satellite's newest set and the
     rejected entries.
     """
-    files = [Document(name, text) for name, text in documents.items()]
-    loaded = await trio.to_thread.run_sync(lambda: sky_from_documents(files).newest())
+    loaded = await trio.to_thread.run_sync(lambda: sky_from_update(documents, rules).newest())
     return loaded.sky.elements, loaded.refused
 
 

@@ -46,7 +46,8 @@ from meshd.orbits.sky.element_schedule import (
 from meshd.orbits.sky.elements import Elements, RejectedEntry
 from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.publication import Publication, publish_version, withdraw_version
-from meshd.orbits.sky.sources import sky_from_documents
+from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.sources import sky_from_update
 from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.interchange.bookings import read_bookings
 from protocols.certificate import SignedCertificate
@@ -99,7 +100,8 @@ class SkyPublisher:
             is_late = at < first_tick(now) and at % TICK_NS == 0
             if not (is_late and request.operator and _is_plain(request)):
                 check_time(at, now)
-            wanted = await trio.to_thread.run_sync(sky_request_of, request)
+            rules = source.policy.rules if source else SKY_RULES
+            wanted = await trio.to_thread.run_sync(sky_request_of, request, rules)
             if source is None and request.operator and _is_plain(request):
                 return self._relay(request, wanted, at)
             if is_late:
@@ -364,10 +366,10 @@ def _check_options(request: ElementsRequest) -> None:
         raise InputError("usage", message)
 
 
-def sky_request_of(request: ElementsRequest) -> SkyRequest:
-    """Parse the files and places of a request."""
+def sky_request_of(request: ElementsRequest, rules: int) -> SkyRequest:
+    """Parse the files and places of a request, for a mesh that uses a version of the sky rules."""
     return SkyRequest(
-        sky_from_documents(_documents(request.documents)) if request.documents else None,
+        sky_from_update(request.documents, rules) if request.documents else None,
         add=request.add,
         complete=request.complete,
         force=request.force,

@@ -35,6 +35,9 @@ from protocols.types import MICROSECOND
 SKY_RULES = 5
 """The latest and default version of the rules for ordering and linking satellites."""
 
+UPDATE_RULES_MIN = 4
+"""The earliest version under which updates are read, even in a mesh that uses an earlier one."""
+
 NO_NUMBER = (0, 99_999)
 """Placeholder catalogue numbers, used for satellites that have not been assigned one."""
 

@@ -21,7 +21,7 @@ from meshd.orbits.sky.formats.hypatia import read_folder
 from meshd.orbits.sky.hypatia_presets import HYPATIA_RULES, preset_folder
 from meshd.orbits.sky.presets import shells_of
 from meshd.orbits.sky.propagate import Sgp4
-from meshd.orbits.sky.rules import SKY_RULES, FiledSet, identify
+from meshd.orbits.sky.rules import SKY_RULES, UPDATE_RULES_MIN, FiledSet, identify
 from meshd.orbits.sky.sky import Sky, sky_from_folder, sky_from_parts, sky_from_shells
 from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.stations import GroundStation
@@ -145,6 +145,12 @@ def sky_from_documents(
     sky = sky_from_parts(sgp4 if histories else None, tables, stations)
     filed = tuple(each for own in found.sets if len(own) > 1 for each in own)
     return LoadedSky(sky, tuple(found.refused), tuple(found.warnings), filed)
+
+
+def sky_from_update(texts: Mapping[str, str], rules: int) -> LoadedSky:
+    """Load the files of an update, given by name, for a mesh that uses a version of the rules."""
+    documents = [Document(name, text) for name, text in texts.items()]
+    return sky_from_documents(documents, rules=max(rules, UPDATE_RULES_MIN))
 
 
 @dataclass(slots=True)

@@ -10,10 +10,12 @@ import numpy as np
 import pytest
 
 from meshd.base.intake.text import Document
+from meshd.cli.sky_signing import _verify
 from meshd.orbits.sky.frames import to_teme
-from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
+from meshd.orbits.sky.proposal import Proposer
+from meshd.orbits.sky.sources import LoadedSky, sky_from_documents, sky_from_update
 from meshd.orbits.sky.timescale import DAY
-from protocols.errors import InputError, NotFound
+from protocols.errors import InputError, MeshError, NotFound
 from tests.orbits.sky.orbit_tables import (
     HEADER,
     HIGH,
@@ -168,3 +170,15 @@ def test_rules_4_take_nasas_spelling_for_another_designator() -> None:
 def test_a_saved_error_of_a_service_is_quoted(text: str) -> None:
     with pytest.raises(InputError, match="instead of data: 'Log in'"):
         load(text)
+
+
+@pytest.mark.parametrize(("rules", "count"), [(3, 2), (4, 2), (5, 1)])
+def test_an_update_is_read_and_signed_under_the_rules_of_its_mesh(rules: int, count: int) -> None:
+    texts = {"a": f"{KVN}OBJECT_ID = 1998-067A\n", "b": oem("Station", "1998-067-A")}
+    proposer = Proposer(load(*texts.values(), rules=rules).sky, T0)
+    proposer.take_orbits(sky_from_update(texts, rules), complete=True)
+    changes = proposer.proposal.changes
+    assert len(proposer.proposal.unchanged) == len(changes) == count
+    _verify({"documents": texts}, T0, lambda intent: intent.check(changes))
+    with pytest.raises(MeshError, match="not asked for"):
+        _verify({"documents": {"a": KVN}}, T0, lambda intent: intent.check(changes))
