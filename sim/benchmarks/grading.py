@@ -76,7 +76,7 @@ class Grade:
     This measures how much network state the rule needs.
     """
     acquisitions_per_satellite_hour: float
-    """Rate at which laser terminals acquire a new peer, which measures topology churn."""
+    """Rate of laser acquisitions, including repeated and abandoned ones, which measures churn."""
     plan_s: float
     """CPU time taken to build the contact plan."""
     route_ms: float

@@ -84,7 +84,7 @@ CONSTELLATIONS = (
         "meshd.orbits.contacts:FITTED_MAX",
     ),
     Limit(
-        "time between two selections of laser pairs, `step` or `tick`",
+        "time between two calls of a link function, `step`",
         "meshd.orbits.contacts:STEP_MAX_NS",
         "ns",
         "bad-policy",

@@ -34,7 +34,7 @@ STEP_MIN_NS = 100 * MILLISECOND
 """Minimum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
 STEP_MAX_NS = 24 * HOUR
-"""Maximum interval between two selections of laser pairs (`LinkPolicy.step_ns` and `tick_ns`)."""
+"""Maximum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
 STAY_NS = 30 * MINUTE
 """Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
@@ -498,8 +498,6 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
         raise InputError("bad-policy", "the acquisition time must be from 0 to 10 minutes")
     if not STEP_MIN_NS <= p.step_ns <= STEP_MAX_NS or p.step_ns % MILLISECOND:
         raise InputError("bad-policy", "the step must be from 100ms to 24h, in whole milliseconds")
-    if p.tick_ns > STEP_MAX_NS and p.has_uneven_tick and p.uses_rules_5:
-        raise InputError("bad-policy", "the tick must be at most 24h")
     if p.tick_ns % (30 * SECOND):
         raise InputError(
             "bad-policy", "the tick must be a multiple of 30 s, the orbit sampling step"

@@ -46,7 +46,12 @@ from meshd.orbits.contacts.policies.fitted import PairSelections
 from meshd.orbits.contacts.policies.ground import antenna_contacts, ground_site_pairs, lead_ns
 from meshd.orbits.contacts.policies.nearest import NearestPairs
 from meshd.orbits.contacts.policies.own import own_runs
-from meshd.orbits.contacts.policies.plus_grid import LaserPairs, grid_pairs, listed_pairs
+from meshd.orbits.contacts.policies.plus_grid import (
+    LaserPairs,
+    grid_pairs,
+    has_blocked_rings,
+    listed_pairs,
+)
 from meshd.orbits.contacts.trajectory import IntArray, Trajectory, make_trajectory
 from meshd.orbits.kernels.contact_edges import SitePairs
 from meshd.orbits.kernels.interval_diff import PairIntervals, differing_pairs
@@ -239,6 +244,25 @@ def laser_counts(plan: ContactPlan, instants: Sequence[Instant]) -> LaserCounts 
     return LaserCounts(builder.laser_pairs().a.size, usable)
 
 
+def abandoned_acquisitions(plan: ContactPlan) -> int:
+    """Count the laser pairs that a policy selects within a plan, and drops too soon to lock on."""
+    builder = _builder_of(plan)
+    if builder is None:
+        return 0
+    pair, begin, finish = builder.selected
+    is_brief = finish - begin <= builder.policy.acquisition_ns
+    is_brief &= (plan.start < begin) & (finish < plan.end)
+    if not is_brief.any():
+        return 0
+    brief = Intervals(pair[is_brief], begin[is_brief], finish[is_brief])
+    # Before version 5 of the rules, a brief selection can still lock on to a former peer.
+    n = builder.sky.n_satellites
+    laser = plan.b < n
+    keys = plan.a[laser].astype(np.int64) * n + plan.b[laser]
+    linked = sorted_intervals(Intervals(keys, plan.begin[laser], plan.finish[laser]))
+    return brief.pair.size - np.unique(intersect_by_row(linked, brief).pair).size
+
+
 def unusable_laser_warnings(plan: ContactPlan) -> list[str]:
     """Return a warning if laser links that a user has asked for have no contact in a whole plan."""
     plan = plan.cache.get(WHOLE, plan)  # A planned outage is no fault of the policy.
@@ -262,7 +286,7 @@ def unusable_laser_warnings(plan: ContactPlan) -> list[str]:
 def _expected_pairs(builder: PlanBuilder) -> IntArray:
     """Return the keys of the laser pairs that a user would expect to link in a plan's window.
 
-    These are the pairs of a user's function, and fixed pairs if a setting limits their geometry.
+    These are the pairs of a user's function, and fixed pairs if a setting or the Earth limits them.
     `fitted` and `nearest` select only pairs that can link.
     """
     policy = builder.policy
@@ -272,6 +296,9 @@ def _expected_pairs(builder: PlanBuilder) -> IntArray:
         return np.unique(pair[(start < finish) & (begin + policy.acquisition_ns < end)])
     is_limited = policy.isl_range_max_km is not None or policy.slew_max_deg_s is not None
     is_limited |= policy.grazing_altitude_km > LinkPolicy().grazing_altitude_km
+    is_limited |= policy.isl == "plus-grid" and any(
+        has_blocked_rings(shell, policy.grazing_altitude_km) for shell in builder.sky.shells
+    )
     if policy.isl in SELECTING or not is_limited:
         return NO_INTERVALS.pair
     pairs = builder.laser_pairs()

@@ -8,6 +8,7 @@ import numpy as np
 
 from meshd.orbits.contacts.intervals import BoolArray, Intervals, merge_adjacent, sorted_intervals
 from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.plan_builder import abandoned_acquisitions
 from protocols.types import HOUR, MINUTE, Instant
 
 SAMPLES_MAX = 49
@@ -24,7 +25,8 @@ class TopologyMetrics(NamedTuple):
     acquisitions_per_satellite_hour: float
     """Mean number of times per hour that a satellite locks a laser terminal on to a peer.
 
-    Reacquiring the same peer after an outage counts too.
+    Reacquiring the same peer after an outage counts too. In a predicted plan, so does an attempt
+    that the policy abandons within the acquisition time.
     """
     lasers: int
     """Number of laser contacts in the plan."""
@@ -40,7 +42,7 @@ def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
     laser = plan.b < satellites
     hours = (plan.end - plan.start) / HOUR
     linked = float((plan.finish - plan.begin)[laser].sum()) / (plan.end - plan.start)
-    acquisitions = _acquisitions(plan, laser)
+    acquisitions = _acquisitions(plan, laser) + abandoned_acquisitions(plan)
     return TopologyMetrics(
         largest_component=min(_largest(plan, satellites, at) for at in _samples(plan)),
         degree=2 * linked / satellites,

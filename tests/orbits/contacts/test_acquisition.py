@@ -18,7 +18,6 @@ from meshd.orbits.sky import Sky, parse_time
 from meshd.orbits.sky.formats.hypatia import FixedLinks
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
-from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
 from tests.orbits.contacts.skies import NOON, irregular_elements, sky_of
 
@@ -89,9 +88,19 @@ def test_a_change_of_rate_is_no_acquisition() -> None:
     assert topology_metrics(plan, 144).acquisitions_per_satellite_hour == 0
 
 
-def test_a_tick_is_at_most_a_day() -> None:
-    with pytest.raises(InputError, match="at most 24h"):
-        policy_with(RING, {"isl": "nearest", "tick_ns": 25 * HOUR})
+@pytest.mark.parametrize("rules", [4, 5])
+def test_turns_count_once_even_if_they_are_too_quick_to_lock_on(rules: int) -> None:
+    settings = {"isl": TURN, "terminals": 1, "acquisition_ns": 90 * SECOND, "rules": rules}
+    start = NOON + 30 * SECOND
+    plan = build_plan(RING, policy_with(RING, settings), start, start + HOUR)
+    turns = topology_metrics(plan, 12).acquisitions_per_satellite_hour * 12 / 2
+    assert round(turns) == (60 if rules == 4 else 59)  # The last attempt is still under way.
+
+
+@pytest.mark.long
+def test_a_tick_may_exceed_a_day() -> None:
+    policy = policy_with(RING, {"isl": "nearest", "tick_ns": 25 * HOUR})
+    assert build_plan(RING, policy, NOON, NOON + MINUTE).n_contacts == 12
 
 
 def random_case(isl: str, rng: random.Random) -> tuple[Sky, dict[str, Any]]:

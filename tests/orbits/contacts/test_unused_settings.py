@@ -97,3 +97,12 @@ def test_a_simulation_names_a_link_through_the_earth(tmp_path: Path) -> None:
     link = {"isl": link_function(tmp_path, "[(0, 1), (0, 6)]")}
     with Simulation({"constellation": RING, "duration": "1s", "link": link}) as mesh:
         assert "1 found, such as s-1-1 to s-1-7" in mesh.warnings[0]
+
+
+@pytest.mark.long
+def test_a_grid_whose_rings_pass_through_the_earth_gets_a_warning() -> None:
+    def warnings(code: str, *link: str) -> list[str]:
+        return offline_links(["s-1-1"], OfflineSource(code, link=link), NOON, "1m")["warnings"]
+
+    assert "(12 found" in warnings("D:550:53:12/3/1")[0]
+    assert warnings("D:550:53:12/3/1", "isl=none") == warnings("D:550:53:27/3/1") == []

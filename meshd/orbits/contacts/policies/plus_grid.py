@@ -55,6 +55,12 @@ def grid_pairs(shells: tuple[Shell, ...]) -> LaserPairs:
     return LaserPairs(a[keep], b[keep], cross[keep])
 
 
+def has_blocked_rings(shell: Shell, grazing_altitude_km: float) -> bool:
+    """Return whether the beam between neighbours in a plane passes below the grazing altitude."""
+    lowest_km = (EARTH_RADIUS_KM + shell.altitude_km) * float(np.cos(np.pi / shell.slots))
+    return shell.slots > 1 and lowest_km < EARTH_RADIUS_KM + grazing_altitude_km
+
+
 def listed_pairs(pairs: tuple[tuple[int, int], ...]) -> LaserPairs:
     """Return the pairs that were loaded with a constellation, sorted and without duplicates."""
     rows = np.array(sorted({(min(p), max(p)) for p in pairs}), dtype=np.int64).reshape(-1, 2)
