@@ -7,7 +7,6 @@ from dataclasses import fields
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, lru_cache, partial
 from math import nan
-from numbers import Integral
 from operator import attrgetter
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
@@ -180,7 +179,8 @@ class PredictedSky:
         Raises:
             InputError: "graph-too-large" above `GRAPH_LINKS_MAX` links.
         """
-        if not isinstance(hops, Integral) or hops < 0 or (around is None and hops != 1):
+        is_whole = isinstance(hops, int | np.integer)
+        if not is_whole or hops < 0 or (around is None and hops != 1):
             raise InputError("usage", "`hops` must be a whole number from 0, and needs `around`")
         instant = self._instant(at)
         links_of = self._links_at(instant, possible)

@@ -120,8 +120,8 @@ def _literal(value: Any) -> str:
         case timedelta():
             return f"timedelta(microseconds={value // timedelta(microseconds=1)})"
         case datetime() if value.utcoffset() is not None:
-            fields = (*value.utctimetuple()[:6], value.microsecond)
-            return f"datetime({_arguments(fields, {})}, tzinfo=UTC)"
+            parts = (*value.utctimetuple()[:6], value.microsecond)
+            return f"datetime({_arguments(parts, {})}, tzinfo=UTC)"
         case datetime():
             return f"datetime({_arguments((*value.timetuple()[:6], value.microsecond), {})})"
         case Mapping():

@@ -48,6 +48,7 @@ from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
 from sim.engine.host import Commit, EventBacklog, Host, SkewedClock
 from sim.engine.medium import Link, LinkChannel, Transmission
+from sim.engine.modelled_ledgers import ModelledLedgers
 from sim.engine.modelled_listings import record_listing
 from sim.engine.random_streams import random_bits
 from sim.engine.requests import NodeRequests, RequestLog
@@ -101,6 +102,7 @@ class Recorder(Protocol):
     """A collector of the outcomes of packets, letters and jobs."""
 
     requests: RequestLog
+    ledgers: ModelledLedgers
     falsified: set[JobId]
     """The jobs for which some shard has produced a wrong result."""
     equivalents: dict[Cid, Cid]

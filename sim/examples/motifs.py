@@ -35,5 +35,5 @@ if __name__ == "__main__":
     scores = {m: stretch_and_hops(paths(possible, m), cities) for m in combinations(steps, 2)}
     best = min(scores, key=lambda motif: sum(scores[motif]))
     pyplot.axes(xlabel="mean stretch", ylabel="mean hops", title=f"Best motif: {best}")
-    pyplot.scatter(*np.transpose(list(scores.values())), s=8)
+    pyplot.plot(*np.transpose(list(scores.values())), ".")
     pyplot.savefig("motifs.png")

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import combinations, pairwise
 from random import Random
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -60,7 +61,8 @@ def ledger_scenario(rng: Random, name: str, faults: Counter[str]) -> Scenario:
     mesh = generate_lattice_topology(rng, FAULTS_END_S, end_s) if is_lattice else _cabled(rng)
     stations = tuple(mesh.fields.get("stations", ()))
     scope = FaultScope(mesh.members, mesh.edges, STARTED_S + 2, FAULTS_END_S - 1, stations)
-    guardians = rng.choice((3, 5)) if len(mesh.members) - len(stations) >= 5 else 3
+    sizes: tuple[Literal[3, 5], ...] = (3, 5)
+    guardians: Literal[3, 5] = rng.choice(sizes) if len(mesh.members) - len(stations) >= 5 else 3
     timeline = _workload(rng, mesh, guardians) + _lost_disks(rng, mesh, guardians // 2, faults)
     kinds = rng.choices(PARTITIONS, k=rng.randint(1, 3))
     for kind in kinds + rng.sample(OTHER_FAULTS, rng.randint(0, 3)):
@@ -89,7 +91,7 @@ def _cabled(rng: Random) -> RandomTopology:
     return RandomTopology(shape, members, edges, fields)
 
 
-def _workload(rng: Random, mesh: RandomTopology, guardians: int) -> list[Action]:
+def _workload(rng: Random, mesh: RandomTopology, guardians: Literal[3, 5]) -> list[Action]:
     """Generate a service whose turns outlast the faults, and requests that are often repeated."""
     requests = rng.randint(8, 20)
     every_s = rng.choice((2, 5))

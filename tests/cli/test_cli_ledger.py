@@ -11,12 +11,10 @@ import pytest
 from meshd.client import Mesh
 from meshd.client.local_mesh import FOLDER, node_home
 from tests.cli.conftest import WITHIN_S, meshd
+from tests.cli.ledger_program import LEDGER
 from tests.patience import until
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
-
-LEDGER = ("sh", "-c", 'cat; for transfer; do echo "$transfer"; done', "ledger")
-"""A program that appends each request to its state, and so would show one that is applied twice."""
 
 
 @pytest.fixture

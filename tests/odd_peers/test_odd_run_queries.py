@@ -16,7 +16,7 @@ from tests.odd_peers.scene import (
     variants_of,
 )
 from tests.scheduler.jobs.guarded_jobs import full_mesh
-from tests.scheduler.jobs.test_run_queries import inspect
+from tests.scheduler.jobs.run_inspection import inspect
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 

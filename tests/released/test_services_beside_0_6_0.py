@@ -11,7 +11,7 @@ import pytest
 from meshd.client import Job
 from protocols.errors import MeshError
 from tests.cli.conftest import WITHIN_S, meshd
-from tests.cli.test_cli_ledger import LEDGER
+from tests.cli.ledger_program import LEDGER
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 

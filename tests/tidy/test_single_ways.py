@@ -11,6 +11,7 @@ TEXTS = {name_of(path): text_of(path) for path in SOURCES}
 
 OWN_TEXTS = (
     "meshd/base/old_names.py",
+    "meshd/cli/event_kinds.py",
     "meshd/daemon/api/socket_path.py",
     "meshd/daemon/listeners.py",
     "meshd/daemon/sky_rules.py",

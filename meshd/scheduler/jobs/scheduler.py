@@ -262,10 +262,12 @@ class Scheduler:
 
     def _add_host(self, zones: ZoneDirectory | None) -> None:
         """Create the host of child jobs, or else connect the coordinator directly to the sink."""
-        self.host = zones and ChildHost(
-            self._me, self.coordinator, self.sink, self.runner.child_refusal, self._router.pace
-        )
+        self.host: ChildHost | None = None
         """The part that hosts child jobs, or None outside a lattice."""
+        if zones is not None:
+            self.host = ChildHost(
+                self._me, self.coordinator, self.sink, self.runner.child_refusal, self._router.pace
+            )
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
     def _new_runner(self, context: NodeContext, policy: WorkPolicy) -> ShardRunner:

@@ -6,7 +6,6 @@ import pytest
 
 import protocols
 from meshd.core import JobCancelled, RunsWanted, ShardFinished, ShardLogged
-from meshd.core.job_requests import RunsInspection
 from meshd.core.requests import RequestCaller
 from meshd.node.requests import job_runs
 from meshd.scheduler.jobs import run_queries
@@ -18,12 +17,13 @@ from protocols.features import NODE_FEATURES, V7
 from protocols.job import LogOutput
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.runs import AskRuns, RunsReport
-from protocols.types import MINUTE, SECOND, NodeId
+from protocols.types import SECOND, NodeId
 from sim.engine.modelled_shards import HostWorkers
-from sim.engine.requests import ClientRequest, RequestWatcher
+from sim.engine.requests import ClientRequest
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 from tests.scheduler.jobs import passing_fleets
+from tests.scheduler.jobs.run_inspection import inspect
 from tests.sim.zone_worlds import ONE_RING, mesh
 
 
@@ -52,15 +52,6 @@ def running(shards: int = 1, slots: int = 1):
     job = world.submit("ground", spec)
     world.run_for(10 * SECOND)
     return world, job
-
-
-def inspect(world: World, job, shard: int | None = None, at: str = "ground", tails: bool = True):
-    answers = []
-    watcher = RequestWatcher()
-    watcher.on_answer = answers.append
-    world.requests.ask(ClientRequest(at, RunsInspection(job, shard, tails), "logs"), watcher)
-    world.run_while(lambda: not answers, world.now + MINUTE)
-    return answers[0]
 
 
 def states(answer) -> list[tuple[str, int]]:
