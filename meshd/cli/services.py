@@ -170,8 +170,10 @@ def run(
     with naming_options(work | {"name": name, "place": place}, SERVICE_OPTION_OF_KEY):
         spec = _turn(name, work, place, motion, client)
         replicas = {} if guardians == 1 else {"guardians": guardians}  # Older daemons lack the key.
-    with working(f"starting {name}"):
-        answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s, **replicas)
+        with working(f"starting {name}"):
+            answer = client.post(
+                "/v1/services", service=name, spec=spec, every_s=every_s, **replicas
+            )
     _print_warnings(answer)
     print_outcome(answer, _started(answer, place), json)
 
@@ -210,7 +212,7 @@ def _turn(
         work = {**work, "placement": {"region": {"place": place, **motion}}}
     elif motion != {"radius_km": RADIUS_KM, "speed_km_h": 0, "heading_deg": 0}:
         raise InputError("usage", "--region everywhere has no radius, speed or heading; omit them")
-    job = build.build(read.check_job(ParsedDocument(work), Path(), name, name))
+    job = build.build(read.check_job(ParsedDocument(work), Path(), "the job", name))
     if area and area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
     if "image" in job.spec and not work["command"] and work["entrypoint"] is None:
