@@ -3,7 +3,7 @@
 The same command resumes an interrupted campaign, and more minutes extend a finished one. The exit
 status is 1 if a seed has failed. Example: make swarm MINUTES=10
 
-A third of the CPU time goes to shared clusters. The first seed of each kind follows from the
+Two thirds of the CPU time go to shared clusters. The first seed of each kind follows from the
 commit's hash and the date in UTC. Results are kept in `build/swarm` until the code changes.
 
 The report gives the failure rate with its exact 95% confidence interval (Clopper-Pearson), the

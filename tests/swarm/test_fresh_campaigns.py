@@ -21,11 +21,11 @@ def test_another_commit_or_day_has_other_seeds_of_every_kind():
         assert all(first in kind.seeds for first in firsts)
 
 
-def test_cluster_seeds_get_a_third_of_the_time_whatever_they_cost():
+def test_cluster_seeds_get_two_thirds_of_the_time_whatever_they_cost():
     fresh = FreshCampaign("abc")
     for seed in fresh.seeds(3_600):
         fresh.add(SeedResult(seed, cpu_s=10 if seed // 1_000_000 == 1 else 1))
-    assert sum(seed // 1_000_000 == 1 for seed in fresh.totals.results) == pytest.approx(120, abs=2)
+    assert sum(seed // 1_000_000 == 1 for seed in fresh.totals.results) == pytest.approx(240, abs=2)
     assert 3_600 <= fresh.cpu_s.total() < 3_610
 
 
