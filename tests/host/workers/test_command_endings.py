@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +15,7 @@ from worker_harness import WorkerHarness
 
 from meshd.core import RunShard
 from meshd.host.workers import pool as pool_module
+from meshd.host.workers.child.process_tree import parents_first
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
 from meshd.host.workers.image_options import parse_signal
 from meshd.host.workers.pool import WorkerPool
@@ -46,6 +49,15 @@ async def test_a_stopped_command_may_clean_up_but_does_not_succeed(
     finished = await harness.answer(run)
     assert (finished.code, finished.output, finished.data) == ("stopped", None, None)
     assert "cleaned" in harness.log_of(run)
+
+
+def test_a_shell_is_signalled_before_its_child() -> None:
+    script = "sleep 50 & echo $!; wait"
+    with subprocess.Popen(("sh", "-c", script), stdout=subprocess.PIPE) as shell:
+        child = int(shell.stdout.readline())
+        order = parents_first([child, os.getpid(), shell.pid])
+        os.kill(child, signal.SIGKILL)
+    assert order == [os.getpid(), shell.pid, child]
 
 
 @pytest.mark.long

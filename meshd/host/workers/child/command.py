@@ -23,7 +23,7 @@ from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.passing_errors import raise_if_passing
-from meshd.host.workers.child.process_tree import ProcessTree, resident_bytes
+from meshd.host.workers.child.process_tree import ProcessTree, parents_first, resident_bytes
 from meshd.host.workers.child.python_command import open_stdin
 from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program, text_end
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch, PortWatch
@@ -253,7 +253,8 @@ def _stop(
     process.send_signal(number)
     while process.poll() is None:
         pause()
-    for pid in _TREE.pids():
+    # A shell that saw its child end first would go on with its script, and might never clean up.
+    for pid in parents_first(_TREE.pids()):
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
     with contextlib.suppress(ChildProcessError):  # no process is left

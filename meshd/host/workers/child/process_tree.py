@@ -68,6 +68,18 @@ def _parent(pid: str) -> int:
         return -1
 
 
+def parents_first(pids: Iterable[int]) -> list[int]:
+    """Return processes in an order in which each comes before its descendants."""
+
+    def depth(pid: int) -> int:
+        try:
+            return len(psutil.Process(pid).parents())
+        except psutil.Error:
+            return 0
+
+    return sorted(pids, key=depth)
+
+
 def resident_bytes(pid: int) -> int:
     """Return the resident set size (RSS) of a process, or 0 if it has ended."""
     try:
