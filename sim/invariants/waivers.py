@@ -33,33 +33,79 @@ class Waiver(StrEnum):
     """A reason for which a failed check is no violation. `docs/simulation/faults.md` lists them."""
 
     LOST_MAJORITY = "lost-majority"
-    """A job's record may be lost or stuck, because no majority of its guardians has survived."""
+    """A job's record is lost or stuck, with that job's own packets, shards and blobs, and the jobs
+    that follow it wait. Its results at the sink are still checked.
+
+    The waiver applies only if neither condition in the module's docstring holds, or a backup has
+    brought back a job that all its other guardians have removed.
+    """
     RESTORED_JOB = "restored-job"
-    """A step of a job may be repeated, because a backup brought back an older state of the job."""
+    """A step of a job is repeated, such as an offer or a delivery. The job must still complete,
+    unless it was cancelled, or its coordinator was its only guardian in the backup and has deleted
+    its files since.
+
+    The waiver applies only if a backup brought back an older state of that job, or of the service
+    whose turn it is, which no node can detect.
+    """
     LOST_RESULTS = "lost-results"
-    """Results may be missing, because the disk that had stored them was lost or restored."""
+    """A result or a published output is missing, a retention deletes a result of unknown age, or a
+    standing job's result is that of a forgotten version.
+
+    The waiver applies only if a lost or restored disk held results of that job, that output or that
+    version.
+    """
     LOST_SERVICE = "lost-service"
-    """A service may stall or repeat a turn, because its node or its guardians lost its state."""
+    """A service stalls or repeats a turn.
+
+    The waiver applies only if its node or half its guardians lost their disks, or one was rolled
+    back.
+    """
     LOST_MODEL = "lost-model"
-    """A model may vanish or return, because the node that served or stopped it lost its state."""
+    """A served model vanishes, or a stopped one returns.
+
+    The waiver applies only if the node that served or stopped it lost its disk, or was revoked.
+    """
     LOST_LETTERS = "lost-letters"
-    """Letters may be lost, repeated or held back, because one of their two ends lost its disk."""
+    """A letter is lost, repeated or held back.
+
+    The waiver applies only if a lost disk held that letter or its stream's position, or its
+    receiver was destroyed.
+    """
     LOST_PACKETS = "lost-packets"
     """A durable packet may vanish, because the only disk that held it was lost."""
     LOST_SEQUENCE = "lost-sequence"
     """A gossip sequence number may be reused, because its author lost its disk."""
     UNKNOWN_CHARGE = "unknown-charge"
-    """A node may overestimate its charge, because it lost its last save or its clock jumped."""
+    """A node overestimates its charge, or work takes its battery below its floor.
+
+    The waiver applies only if the node lost its disk or its last save of the charge, or its clock
+    was wrong.
+    """
     FULL_DISK = "full-disk"
-    """A job may still wait, because what its nodes must keep leaves them no room."""
+    """Files of a standing job still wait, or their results wait on their node, or a job still runs.
+    It never excuses a failure or a lost result.
+
+    The waiver applies only if the node or the submitter has pinned over 90% of its store at the
+    end, or the rest of the node's store is smaller than one result. For an ordinary job, the data
+    that users keep leaves its sink no room for a result, or too few nodes have room for its files.
+    """
     DAMAGED_BLOB = "damaged-blob"
-    """A blob may be missing, or a job fail for want of it, because that very blob was damaged."""
+    """A run starts without a blob, a job fails with `blob-damaged`, or a result has no blob at its
+    sink.
+
+    The waiver applies only if a store has deleted that very blob as damaged, and has not got it
+    back.
+    """
     UNVERIFIED_RESULT = "unverified-result"
     """A result may be wrong, because a node falsified it and the job did not ask to verify it."""
     LYING_NODE = "lying-node"
     """Others may believe what a Byzantine node has signed about its own addresses and links."""
     WRONG_CLOCK = "wrong-clock"
-    """A live node may be declared dead, because clocks were further apart than is tolerated."""
+    """A live node is declared dead.
+
+    The waiver applies only if two clocks, or a clock and the true time, were further apart than the
+    tolerance.
+    """
     DORMANT_SITES = "dormant-sites"
     """A node may miss a path through satellites that the simulation keeps dormant."""
 

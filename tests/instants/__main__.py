@@ -8,6 +8,10 @@ the work or finishes a commit. Events within 0.1 ms count as one instant. A scen
 has work left. It must then pass all invariants and the check of its history, without any waiver
 unless a disk was lost. A durable job must have completed or been cancelled on request, and an
 output must have exactly its number of copies.
+
+Random faults seldom hit the few milliseconds between two messages, which is why this sweep exists.
+`make long ARGS='instants-*'` runs it on every file of `scenarios`, with one seed each. It tries
+neither two faults nor torn commits, and does not see what expires after the work has ended.
 """
 
 from __future__ import annotations

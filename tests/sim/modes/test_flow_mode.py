@@ -1,4 +1,7 @@
-"""Tests that the `flows` mode gives jobs the outcomes of the `full` mode, within a tolerance."""
+"""Tests that the `flows` mode gives jobs the outcomes of the `full` mode, within a tolerance.
+
+A job's status, error code and number of replaced shards must be the same.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from sim.scenario.topology import build_topology
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
 
 TIME_SHARE = 0.05
-"""The relative tolerance for a job's time, which docs/simulation/drivers.md states."""
+"""The relative tolerance for a job's time."""
 
 TIME_NS = SECOND // 4
 """The absolute part of the tolerance for a job's time."""
