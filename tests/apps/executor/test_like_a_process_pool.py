@@ -1,6 +1,10 @@
 """Differential tests: generated scripts print the same on the mesh as under a process pool.
 
 `MESHD_SCRIPT_SEEDS=300` runs that many scripts.
+
+CPython's own tests of `ProcessPoolExecutor` are not run here. They have passed on the mesh, apart
+from those that read its private attributes or share a `multiprocessing` object, and four that
+expect a failure in unpickling to break the pool.
 """
 
 from __future__ import annotations
