@@ -9,6 +9,7 @@ import protocols
 from meshd.base.units import parse_offset
 from meshd.core import SendFrame
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
+from meshd.node.merged_revocations import merge_revocations
 from meshd.node.restore import declare_restored
 from meshd.orbits.sky import parse_duration
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
@@ -246,7 +247,8 @@ class FaultInjector:
             return
         if host.node is not None:
             simulator.kill(host.name)
-        backup = host.disk.backup
+        revocations = merge_revocations([*host.disk.backup.items(), *host.rows.items()])
+        backup = {**host.disk.backup, **revocations}
         changes = declare_restored(backup, host.local_time(simulator.now), host.id).changes
         rows = {key: value for key, value in {**backup, **changes}.items() if value is not None}
         forgotten = set(packets_held_on(host.rows)).difference(packets_held_on(rows))

@@ -11,7 +11,7 @@ from protocols.certificate import CertificateRevocation, Revocations
 from protocols.record import Body
 from protocols.types import SECOND
 from sim.drivers.mesh_operator import MeshOperator
-from sim.scenario.actions import Revoke
+from sim.scenario.actions import Backup, RestoreBackup, Revoke
 from sim.world import World
 from tests.sim.operator_statements import ONE, operator_says, serial_of
 from tests.sim.sample_worlds import cabled
@@ -50,6 +50,18 @@ def test_a_revocation_outlasts_a_later_list_and_a_restart_alone(world: World, fo
     world.restart("b")
     world.run_for(10 * SECOND)
     assert revoked_at(world, "b") == (serial, 99)
+    assert not is_c_linked(world)
+
+
+def test_a_revocation_outlasts_the_restore_of_an_earlier_backup(world: World) -> None:
+    world.injector.table[Backup](Backup(nodes="b"))
+    serial = serial_of(world.host("c"))
+    load(world, CertificateRevocation(world.host("c").id, serial))
+    world.kill("a")
+    world.injector.table[RestoreBackup](RestoreBackup(nodes="b"))
+    world.restart("b")
+    world.run_for(5 * SECOND)
+    assert revoked_at(world, "b") == (serial,)
     assert not is_c_linked(world)
 
 
