@@ -146,12 +146,19 @@ def _warn_of_earlier_releases(
         )
     remaining = (row for row in nodes if row["node"] not in revoked and row["state"] != "left")
     is_final = abilities.FINAL_REVOCATION.is_among
+    outdated = [row["name"] for row in remaining if not is_final(row["features"])]
+    if outdated and signed.unlisted:
+        print_warning(
+            f"the revocation list is full and omits {len(signed.unlisted):,} of the revoked "
+            "certificates, which nodes of release 0.6.0 or earlier therefore ACCEPT until they "
+            f"expire; upgrade {some_names(outdated)}"
+        )
     if not view.takes_statements:
         print_warning(
             "this daemon runs release 0.6.0 or earlier, so an older copy of the operator's folder "
             "can undo the revocation; to make it final, run this again at an upgraded daemon"
         )
-    elif outdated := [row["name"] for row in remaining if not is_final(row["features"])]:
+    elif outdated:
         print_warning(
             "nodes of release 0.6.0 or earlier enforce only the latest revocation list, which an "
             f"older copy of the operator's folder can replace; upgrade {some_names(outdated)}"

@@ -87,6 +87,8 @@ class SignedRevocations(NamedTuple):
     """One record for each revoked certificate."""
     listed: Record
     """The revocation list, for releases up to 0.6.0."""
+    unlisted: frozenset[int]
+    """The revoked serial numbers that do not fit into the list, and are not known to be expired."""
 
 
 class CertificateAuthority:
@@ -248,7 +250,9 @@ class CertificateAuthority:
         (listed,) = self.sign_statements((body,), now, REVOCATIONS_TTL_NS, known.sequence)
         statements = certificate_statements(self.id, [*matching, *valid, *expired], known)
         records = tuple(sign(each, self._identity.sign) for each in statements)
-        return SignedRevocations(matching, records, listed)
+        serials = {each.serial for each in known.entries} | {each.serial for each in matching}
+        unlisted = serials.difference(body.serials, (each.serial for each in expired))
+        return SignedRevocations(matching, records, listed, frozenset(unlisted))
 
     def _matching(
         self, which: str, shown: Iterable[CertificateRevocation]

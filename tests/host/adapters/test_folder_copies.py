@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.cli.revoke_certificates import _MeshView, _warn_of_earlier_releases
 from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSerial, entries_of
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from protocols.bounds import RECORD_BYTES_MAX, REVOKED_MAX
@@ -56,6 +57,17 @@ def test_a_full_list_fits_into_a_record_and_has_the_new_entry(acme: CertificateA
     listed = acme.revoke("a", 0, KnownRevocations(entries)).listed
     assert len(listed.statement) <= RECORD_BYTES_MAX
     assert own.serial in read(listed).body.serials
+
+
+@pytest.mark.parametrize("count", [REVOKED_MAX - 1, REVOKED_MAX])
+def test_the_operator_is_warned_if_an_old_node_gets_an_incomplete_list(
+    acme: CertificateAuthority, count: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    certify(acme, "a")
+    known = KnownRevocations(frozenset(RevokedSerial(each, 77) for each in range(2, count + 2)))
+    old = {"node": "b", "name": "bob", "state": "alive", "features": []}
+    _warn_of_earlier_releases(acme.revoke("a", 0, known), _MeshView(known, [], True), [old])
+    assert ("is full and omits 1 of" in capsys.readouterr().err) == (count == REVOKED_MAX)
 
 
 def test_a_node_also_loses_the_certificate_that_a_copy_has_signed(
