@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import JobCancelled, Note
+from meshd.network.files import published
 from meshd.scheduler.jobs import unsettled
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.sink.sink import Sink
@@ -97,12 +98,8 @@ def test_the_listing_is_published_whenever_the_partition_begins(pause, copies):
         cut_off_coordinator(at_ms, pause=pause, copies=copies)
 
 
-@pytest.mark.parametrize("copies", [1, 2])
-@pytest.mark.parametrize("staged_max", [1, 8])
-def test_a_node_that_runs_a_shard_again_keeps_the_run_in_the_listing(
-    copies, staged_max, monkeypatch
-):
-    monkeypatch.setattr(unsettled, "STAGED_RUNS_MAX", staged_max)
+def stage_delivered_run(copies: int, monkeypatch: pytest.MonkeyPatch) -> tuple[World, JobId]:
+    """Let b run a shard twice, so that the run which the sink has listed is staged."""
     world = triangle()
     job = submit(world, "b", publish_copies=copies)
     with monkeypatch.context() as losing:
@@ -117,6 +114,26 @@ def test_a_node_that_runs_a_shard_again_keeps_the_run_in_the_listing(
             world.restart("b")
             world.run_for(SECOND // 2)
         assert len(world.node("b").publications.view()[0].staged) == 1
+    return world, job
+
+
+def test_a_delivered_run_is_kept_if_its_node_has_filled_up_since_it_was_staged(monkeypatch):
+    world, job = stage_delivered_run(1, monkeypatch)
+    before = world.node("b").files.view()
+    world.run_while(lambda: world.node("b").files.view() == before, world.now + 2 * MINUTE)
+    assert world.node("b").publications.view()[0].staged
+    monkeypatch.setattr(published, "PUBLISHED_MAX", 0)
+    world.run_for(2 * MINUTE)
+    assert_listed_is_published(world, job)
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+@pytest.mark.parametrize("staged_max", [1, 8])
+def test_a_node_that_runs_a_shard_again_keeps_the_run_in_the_listing(
+    copies, staged_max, monkeypatch
+):
+    monkeypatch.setattr(unsettled, "STAGED_RUNS_MAX", staged_max)
+    world, job = stage_delivered_run(copies, monkeypatch)
     world.run_for(2 * MINUTE)
     if staged_max == 1:
         assert world.job(job).row.code == "files-full" and not world.node("b").files.count

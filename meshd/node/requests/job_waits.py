@@ -11,8 +11,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.holder.held_shard import RunState, expected_run_ns
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
-from meshd.scheduler.jobs.outputs.refusals import NO_SECOND_HOLDER
-from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, Phase
 from meshd.scheduler.placement.queue_forecast import NodeRun
 from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.types import MINUTE, SECOND, Instant, JobId

@@ -46,7 +46,12 @@ from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.outputs.losses import LossDetector
-from meshd.scheduler.jobs.outputs.refusals import OutputRefusal, no_second_holder, refusal_of
+from meshd.scheduler.jobs.outputs.refusals import (
+    OutputRefusal,
+    may_keep_delivered,
+    no_second_holder,
+    refusal_of,
+)
 from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -386,7 +391,7 @@ class Publications(DeadlineReporter):
         return self.unsettled.publish(publication, run, now)
 
     def _is_refused(self, key: OutputPage, run: RunFiles) -> bool:
-        return self._refusal(key, run) is not None
+        return not may_keep_delivered(self._files, key[0].shard, run)
 
     def _refusal(self, key: OutputPage, run: RunFiles) -> OutputRefusal | None:
         """Return why a run's files are refused, or None if they can be published."""

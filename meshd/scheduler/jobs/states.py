@@ -50,6 +50,9 @@ RESTORED = "restored"
 FILES_UNPASSED = "files-unpassed"
 """The kind of the warning that a shard has run without the files of earlier stages."""
 
+NO_SECOND_HOLDER = "no-second-holder"
+"""The code of a run whose outputs are to have a second copy, which no node keeps."""
+
 OUTPUTS_UNCONFIRMED = "outputs-unconfirmed"
 """The kind of the warning that a job has completed without hearing from some of its makers."""
 

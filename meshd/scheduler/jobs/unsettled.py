@@ -88,7 +88,7 @@ class UnsettledPublications:
     """Publishes runs provisionally, and keeps or withdraws them as the guardians decide.
 
     Args:
-        is_refused: Returns whether the limits of this node forbid it to publish a run.
+        is_refused: Returns whether this node must drop a staged run although it was delivered.
     """
 
     def __init__(

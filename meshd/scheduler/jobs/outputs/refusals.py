@@ -6,10 +6,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from meshd.network.files.published import PublishedFiles
+from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.jobs.unsettled import RunFiles
-
-NO_SECOND_HOLDER = "no-second-holder"
-"""The code of a run whose outputs are to have a second copy, which no node keeps."""
 
 _NO_ROOM = ("store-full", "disk-full", "fetches-full")
 """The codes with which a node of any release reports that it cannot fetch a copy at present."""
@@ -55,6 +53,16 @@ def refusal_of(files: PublishedFiles, shard: int, run: RunFiles) -> OutputRefusa
         )
         return OutputRefusal("files-full", message)
     return None
+
+
+def may_keep_delivered(files: PublishedFiles, shard: int, run: RunFiles) -> bool:
+    """Return whether a staged run that has been delivered may get its names.
+
+    It fitted when it was staged, and its blobs take their space already. It may therefore exceed
+    the node's limits, unless a retention would then remove files that the run must not displace.
+    """
+    refusal = refusal_of(files, shard, run)
+    return refusal is None or (refusal.code == "files-full" and not files.retention.size_bytes)
 
 
 def no_second_holder(refusals: Collection[OutputRefusal]) -> OutputRefusal:
