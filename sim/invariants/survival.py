@@ -173,7 +173,6 @@ class JobSurvival:
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or has_failed_with_predecessor(view)
-            or (view.row.code == "no-second-holder" and self._has_lone_survivor())
             or (view.row.code == SUPERSEDED and self._has_retry_delivered(view))
             or waive(self._reached, Waiver.LOST_RESULTS, has_lost_outputs(view, self._remaining))
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
@@ -225,12 +224,6 @@ class JobSurvival:
         struck = self._gone | {loss.node for loss in self._simulator.disk_faults}
         is_enough = len(struck) >= (view.row.spec.publish_copies or 1)
         return is_enough and any((row.maker or row.holder) in struck for row in rows.values())
-
-    def _has_lone_survivor(self) -> bool:
-        """Return whether some operator has only one node left, in a run with a revocation."""
-        nodes = (host.node for host in self._remaining if host.node)
-        operators = [node.scheduler.ownership.owner(None) for node in nodes]
-        return bool(self._simulator.revoked) and 1 in map(operators.count, operators)
 
     def _has_failed_alone(self, view: JobView) -> bool:
         """Return whether a job has failed for a missing blob at the only member of its group."""

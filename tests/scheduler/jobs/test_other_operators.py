@@ -189,6 +189,31 @@ def test_their_outputs_get_only_the_room_that_our_files_leave(monkeypatch, limit
     assert world.node("b").scheduler.coordinator.store.jobs[job].lack_of_room[1] == code
 
 
+def test_a_shard_without_a_second_holder_waits_for_the_other_operator():
+    world = shared()
+    admissions = [world.node(name).scheduler.runner.admission for name in "ac"]
+    for admission in admissions:
+        admission.is_draining = True
+    job = short_job(world, "b", "x", "b", placement=PlacementSpec(), publish="p", publish_copies=2)
+    world.run_for(15 * SECOND)
+    (row,) = world.job(job).rows
+    assert (row.replaced, row.failures) == (1, 0)
+    for admission in admissions:
+        admission.is_draining = False
+    world.run_for(90 * SECOND)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    assert [len(own(world, name)) for name in "abc"] == [1, 0, 1]
+
+
+@pytest.mark.parametrize(("names", "allowed"), [("ab", "ab"), ("abc", "b")])
+def test_a_job_fails_soon_if_none_of_its_nodes_can_have_a_second_holder(names, allowed):
+    world = shared(names)
+    placement = PlacementSpec(nodes=tuple(world.host(name).id for name in allowed))
+    job = short_job(world, "b", "x", "b", placement=placement, publish="p", publish_copies=2)
+    world.run_for(15 * SECOND)
+    assert world.job(job).row.code == "no-second-holder"
+
+
 def test_their_output_does_not_take_the_name_of_our_file():
     world = shared()
     publish(world, "a", "p/x/shard-0000.npz")

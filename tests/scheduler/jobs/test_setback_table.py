@@ -31,7 +31,8 @@ def test_a_cause_is_free_as_often_as_promised(cause: Cause) -> None:
         Cause.INPUT_LOST,
         Cause.RESULT_TOO_LARGE,
     )
-    free = {Cause.STORE_FAILED: 8, Cause.DAMAGE: 3, **dict.fromkeys(charged, 0)}.get(cause, 20)
+    limited = {Cause.STORE_FAILED: 8, Cause.LONE_MAKER: 8, Cause.DAMAGE: 3}
+    free = {**limited, **dict.fromkeys(charged, 0)}.get(cause, 20)
     are_free = [SETBACKS[each.cause].charge is Charge.NOTHING for each in judged([cause] * 20)]
     assert are_free == [True] * free + [False] * (20 - free)
 
@@ -39,6 +40,11 @@ def test_a_cause_is_free_as_often_as_promised(cause: Cause) -> None:
 def test_all_kinds_of_missing_room_share_one_backoff() -> None:
     setbacks = judged([Cause.HOLDER_FULL, Cause.STORE_FAILED, *[Cause.SINK_FULL] * 6])
     assert [each.until // SECOND for each in setbacks] == [2, 4, 8, 16, 32, 64, 120, 120]
+
+
+@pytest.mark.parametrize(("cause", "wait_s"), [(Cause.FILES_FULL, 2), (Cause.LONE_MAKER, 30)])
+def test_giving_up_an_unpublished_result_does_not_end_the_wait(cause: Cause, wait_s: int) -> None:
+    assert judged([cause, Cause.RESULT_UNUSED])[-1].until == wait_s * SECOND
 
 
 def test_earlier_shards_run_again_at_every_third_failed_fetch() -> None:

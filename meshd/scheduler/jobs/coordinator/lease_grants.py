@@ -11,7 +11,7 @@ holder has finished, it gets the shard back under a further epoch (see `returnin
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
@@ -41,7 +41,12 @@ from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement import holders
-from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, regions_of
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    operator_of,
+    regions_of,
+)
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -274,7 +279,8 @@ class LeaseGrants:
         watch = job.watches[shard]
         # The newer nodes may never pass over the job's region, so they get only one chance.
         had_chance = node in watch.setbacks.outcomes and bool(regions_of(job.row.spec.placement))
-        if had_chance or node in watch.declined or not self._has_newer_node(job, shard, now):
+        may_wait = not had_chance and node not in watch.declined
+        if not (may_wait and self._has_node(job, shard, self._receives_files, now)):
             job.log.add(now, shard, node, FILES_NOT_PASSED)
             return False
         older = [each for each in self._router.directory.members if not self._receives_files(each)]
@@ -285,8 +291,18 @@ class LeaseGrants:
         """Return whether a node understands passed files. An unknown node is taken to do so."""
         return self._router.directory.supports(node, abilities.PASSED_FILES)
 
-    def _has_newer_node(self, job: ActiveJob, shard: int, now: Instant) -> bool:
-        """Return whether a node that understands passed files can get a row before its deadline."""
+    def has_other_operator(
+        self, job: ActiveJob, shard: int, nodes: Iterable[NodeId], now: Instant
+    ) -> bool:
+        """Return whether a row can go to an operator to which none of `nodes` belongs."""
+        router = self._router
+        excluded = {operator_of(router, node) for node in nodes}
+        return self._has_node(job, shard, lambda n: operator_of(router, n) not in excluded, now)
+
+    def _has_node(
+        self, job: ActiveJob, shard: int, is_wanted: Callable[[NodeId], bool], now: Instant
+    ) -> bool:
+        """Return whether a node for which `is_wanted` holds can get a row before its deadline."""
         work = job.row.spec.work(job.spec_of(shard))
         reason_against = self._constraints.permanent_check(job.row.spec, work)
         directory = self._router.directory
@@ -295,7 +311,7 @@ class LeaseGrants:
             idle = member.presence.idle
             has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
             is_usable = has_slots and node not in voters and not directory.is_gone(node)
-            is_able = is_usable and self._receives_files(node) and not reason_against(node)
+            is_able = is_usable and is_wanted(node) and not reason_against(node)
             if is_able and (self._loads.gaps.arrival(node, now) or now) < job.deadline:
                 return True
         return False

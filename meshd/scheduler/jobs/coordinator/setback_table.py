@@ -25,6 +25,12 @@ FULL_BACKOFF = Backoff(2 * SECOND, 2 * MINUTE)
 NEWER_NODE_WAIT = Backoff(30 * SECOND, factor=1)
 """Time for which a shard with passed files avoids the nodes that would ignore those files."""
 
+LONE_MAKER_BACKOFF = Backoff(30 * SECOND, 10 * MINUTE)
+"""Delay before a node that found no second holder for a shard's outputs gets that shard again."""
+
+LONE_RUNS_MAX = 8
+"""Number of a shard's runs that may find no second holder while it waits for another operator."""
+
 STORE_FAILURES_MAX = 8
 """Number of a shard's runs that may end with "store-failed" before each counts as a failure."""
 
@@ -45,6 +51,8 @@ class Cause(Enum):
     HOLDER_FULL = auto()
     FILES_FULL = auto()
     """The run has finished, but there is no room yet to publish its files or their second copy."""
+    LONE_MAKER = auto()
+    """The run's files have no second holder, but another operator's nodes could run the shard."""
     STORE_FAILED = auto()
     """A write has failed for a reason other than room, which may or may not pass."""
     DAMAGE = auto()
@@ -120,6 +128,13 @@ SETBACKS: dict[Cause, SetbackRule] = {
     Cause.HOLDER_FULL: _NO_ROOM,
     # It has its own count, because each finished run would otherwise reset the backoff.
     Cause.FILES_FULL: _NO_ROOM._replace(counts_as=None),
+    # It is excused only a few times, because the other operator may never accept the shard.
+    Cause.LONE_MAKER: SetbackRule(
+        tolerated=LONE_RUNS_MAX,
+        then=Cause.RUN_FAILED,
+        wait=LONE_MAKER_BACKOFF,
+        outcome="run failed",
+    ),
     Cause.STORE_FAILED: _NO_ROOM._replace(tolerated=STORE_FAILURES_MAX, then=Cause.RUN_FAILED),
     # Damage is excused only a few times, because a disk may damage every copy.
     Cause.DAMAGE: _DAMAGED._replace(tolerated=DAMAGES_MAX, then=Cause.REPEATED_DAMAGE),
@@ -185,11 +200,12 @@ class SetbackHistory:
         count = self.counts.get(counted, 0)
         if rule.then and count >= rule.tolerated:
             return self.after(setback._replace(cause=rule.then), others)
+        earlier = self.outcomes.get(setback.node)
         if rule.wait:
             setback = setback._replace(until=setback.until + rule.wait.delay_ns(count))
-        elif self.full and (self.full.cause, self.full.node) == (Cause.FILES_FULL, setback.node):
+        elif earlier and earlier.cause in (Cause.FILES_FULL, Cause.LONE_MAKER):
             # Giving up the unpublished result is a setback too, which must not end the wait.
-            setback = setback._replace(until=max(setback.until, self.full.until))
+            setback = setback._replace(until=max(setback.until, earlier.until))
         nodes = (setback.node, *others) if rule.avoids_node else ()
         return SetbackHistory(
             recent=(setback, *(each for each in self.recent if each.cause is not setback.cause)),

@@ -19,7 +19,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.source_names import describe_input
-from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
+from meshd.scheduler.jobs.states import IDLE, NO_SECOND_HOLDER, FailedRun, Phase
 from protocols import abilities
 from protocols.job import SUPERSEDED, OutputsPublished
 from protocols.types import Cid, Duration, Instant, NodeId
@@ -74,6 +74,8 @@ class Setbacks:
         if damaged := self._damage.cause_of(job, number, code, message):
             is_fatal = self._damage.is_fatal(job, number, damaged, code)
             cause = Cause.BEYOND_REPAIR if is_fatal else Cause.DAMAGE
+        elif code == NO_SECOND_HOLDER and self._may_pair_elsewhere(job, number, holder, now):
+            cause = Cause.LONE_MAKER
         else:
             cause = self._cause_of(job, number, code, message)
         setback = Setback(cause, holder, code, now, damaged)
@@ -106,6 +108,12 @@ class Setbacks:
             setback = Setback(Cause.RESULT_TOO_LARGE, holder, code, now)
             return self._apply(job, number, setback, message, now)
         return self._grants.reclaim(job, number, code, now)
+
+    def _may_pair_elsewhere(self, job: ActiveJob, number: int, maker: NodeId, now: Instant) -> bool:
+        """Return whether a row can go to an operator that has not yet lacked a second holder."""
+        outcomes = job.watches[number].setbacks.outcomes
+        earlier = (node for node, each in outcomes.items() if each.code == NO_SECOND_HOLDER)
+        return self._grants.has_other_operator(job, number, (maker, *earlier), now)
 
     def _cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cause:
         """Return the cause of a failed run that has met no damaged blob."""
