@@ -39,7 +39,11 @@ class _Request:
     """The history of a key since it was added."""
 
     timeouts: int = 0
+    doublings: int = 0
+    """Number of those timeouts that ran their full length. Only they lengthen the backoff."""
     early_retries: int = 0
+    is_early: bool = False
+    """Whether a node's return has brought the next try forward."""
     tried_at: Instant | None = None
     nodes: Sequence[NodeId] = ()
     """The nodes whose return brings the next try forward."""
@@ -88,7 +92,7 @@ class RetryQueue(Generic[Key, Message]):
     def add(self, key: Key, at: Instant, timeouts: int = 0) -> None:
         """Schedule the first try of a key, in place of any earlier request with that key."""
         self.remove(key)
-        self._requests[key] = _Request(timeouts)
+        self._requests[key] = _Request(timeouts, doublings=timeouts)
         self._timers.set(key, at)
 
     def defer(self, key: Key, node: NodeId, until: Instant, now: Instant) -> None:
@@ -102,6 +106,7 @@ class RetryQueue(Generic[Key, Message]):
         """Let the next try of a key wait as long as a first one, since it has made progress."""
         if key in self._requests:
             self._requests[key].timeouts = 0
+            self._requests[key].doublings = 0
             self._requests[key].early_retries = 0
 
     def remove(self, key: Key) -> None:
@@ -131,7 +136,10 @@ class RetryQueue(Generic[Key, Message]):
                 self._due_count = 0
             self._due_count += 1
             key = self._timers.pop()
-            self._requests[key].timeouts += self.was_tried(key)
+            if self.was_tried(key):
+                request = self._requests[key]
+                request.timeouts += 1
+                request.doublings += not request.is_early
             yield key
 
     def send(
@@ -144,9 +152,10 @@ class RetryQueue(Generic[Key, Message]):
         """
         request = self._requests.setdefault(key, _Request())
         request.tried_at = now
+        request.is_early = False
         # A message that is not due may take the place of an early retry, so it does not back off.
-        timeouts = 0 if key in self._timers else request.timeouts
-        delay_ns = self._router.pace.stretch(self._backoff.delay_ns(timeouts))
+        doublings = 0 if key in self._timers else request.doublings
+        delay_ns = self._router.pace.stretch(self._backoff.delay_ns(doublings))
         answers = {node: self._answer_at(node, now) for node in nodes}
         self._await(key, {node: None not in (at, message) for node, at in answers.items()})
         effects: list[Effect] = []
@@ -197,6 +206,7 @@ class RetryQueue(Generic[Key, Message]):
                 at = max(at, request.tried_at + damping_ns)
             if at < (self.due_at(key) or at):
                 request.early_retries += 1
+                request.is_early = True
                 self._timers.set(key, at)
 
     def _await(self, key: Key, nodes: dict[NodeId, bool]) -> None:

@@ -62,6 +62,14 @@ def test_a_gap_costs_one_packet_which_gets_time_to_be_answered():
     assert asker.run_for(10 * SECOND) == [805]
 
 
+def test_an_early_retry_does_not_double_the_delay():
+    asker = Asker(cabled("ab"))
+    assert asker.run_for(40 * SECOND) == [0, 5, 15, 35]
+    asker.link_up()
+    assert asker.run_for(3 * MINUTE) == [45, 85, 165]
+    assert asker.queue.timeouts(0) == 6
+
+
 def test_a_peer_that_flaps_every_second_is_asked_every_two_minutes():
     asker = Asker(cabled("ab"))
     asker.run_for(12 * HOUR)
