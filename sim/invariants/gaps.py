@@ -2,10 +2,9 @@
 
 In a fleet, a job must complete within four orbits of the last possible fault, plus the time that
 one node would need for all shards. Until the first fault, there must be no suspicion, election,
-replaced guardian or expired lease. A holder that is retired, or cut off by a drained node, may lose
-its leases. With or without faults, no node may retransmit its messages about jobs during a gap.
-These checks apply to any scenario of up to 32 nodes that has a `liveness` table and a gap of ten
-minutes.
+replaced guardian or expired lease. A holder that is retired may lose its leases. With or without
+faults, no node may retransmit its messages about jobs during a gap. These checks apply to any
+scenario of up to 32 nodes that has a `liveness` table and a gap of ten minutes.
 """
 
 from __future__ import annotations
@@ -100,8 +99,6 @@ class QuietGaps(Invariant):
         """The time and the details of the first offence, by property and by suspect, if any."""
         self._may_lose_offers = False
         """Whether a node has crashed, or a drained one has refused to relay a packet."""
-        self._cut_off: set[tuple[NodeId, NodeId]] = set()
-        """The sources and destinations whose latest packet a drained node has refused to relay."""
         self._passes = PassLog()
         self._former: dict[tuple[NodeId, JobId, int], Host] = {}
         """The coordinator of each shard that a node still holds, although its lease has expired."""
@@ -120,8 +117,8 @@ class QuietGaps(Invariant):
             return
         if self._fault_at is None and self._shows_fault(host, node, step):
             self._fault_at = local_time
-        if isinstance(step.message, Packet):
-            self._on_packet(host, step.message)
+        if node.is_drained and isinstance(step.message, Packet):
+            self._may_lose_offers |= step.message.destination != host.id
         if type(step.message) is Hello or _ended_links(step):
             self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
@@ -136,13 +133,6 @@ class QuietGaps(Invariant):
         self._track_silent_nodes(step.now)
         if type(event) is TimerFired:
             self._after_timer(host, node, local_time)
-
-    def _on_packet(self, host: Host, packet: Packet) -> None:
-        if packet.destination == host.id:
-            self._cut_off.discard((packet.source, packet.destination))
-        elif host.running.is_drained:
-            self._cut_off.add((packet.source, packet.destination))
-            self._may_lose_offers = True
 
     def _after_timer(self, host: Host, node: Node, now: Instant) -> None:
         if self._fault_at is None and not self._has_crashed:  # Later offences are excused.
@@ -217,7 +207,7 @@ class QuietGaps(Invariant):
     def _may_lose_lease(self, host: Host, holder: NodeId | None, now: Instant) -> bool:
         """Return whether a lease that a node has granted may end for another reason than a gap."""
         is_retired = holder is not None and host.running.router.outages.is_retired(holder, now)
-        return self._has_crashed or is_retired or (holder, host.id) in self._cut_off
+        return self._has_crashed or is_retired
 
     def _may_expire(self, host: Host, now: Instant) -> bool:
         """Return whether a node's offer may expire now for another reason than a late pass."""

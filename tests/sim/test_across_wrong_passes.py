@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 from msgspec import msgpack
 
-from meshd.core import BlobWanted, FilePublished, FilesWanted, StandingJobWanted
+from meshd.core import BlobWanted, DrainChanged, FilePublished, FilesWanted, StandingJobWanted
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.drivers.service_client import start_service
@@ -74,6 +74,33 @@ def pass_that_carries(windows: Windows, since_s: int, seconds: int) -> tuple[int
         if seconds < 0:
             return begin, finish
     raise AssertionError("the passes are too short")
+
+
+# --- leases -------------------------------------------------------------------------------------
+
+
+def drain_relay_during_run(direct: Windows, drain_s: int) -> tuple[World, JobId]:
+    """Run a shard at `s`, whose second pass is over the station `h`, and drain that station."""
+    world = world_of({"gs": direct, "hs": [(300, 500)], "gh": [(0, 1_000)]}, {})
+    job = submit(world, "s", "g", 600)
+    run_to(world, drain_s)
+    world.inject(world.host("h"), DrainChanged(drained=True))
+    return world, job
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("drain_s", [10, 100], ids=["in the first pass", "in the gap"])
+def test_a_lease_outlasts_a_pass_over_a_drained_station(drain_s: int) -> None:
+    world, job = drain_relay_during_run([(0, 40), (700, 800)], drain_s)
+    assert 700 < completed_s(world, job) < 710
+    assert setbacks(world, job) == []
+
+
+@pytest.mark.long
+def test_a_lease_expires_if_every_route_leads_through_a_drained_station() -> None:
+    world, job = drain_relay_during_run([(0, 40)], 10)
+    run_to(world, 600)
+    assert setbacks(world, job)[0] == "lease-expired"
 
 
 # --- blobs and the sink -------------------------------------------------------------------------

@@ -36,7 +36,7 @@ FINDINGS = {
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
-    "renewal-through-a-drained-station": "A drained relay is not a planned gap.",
+    "renewal-through-a-drained-station": "A lease outlasts a pass over a drained relay.",
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
