@@ -7,7 +7,6 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager
-from itertools import permutations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -54,7 +53,6 @@ class Laboratory:
         """The simulator's replacement for a model worker's process, given the worker's files."""
         self.scripted_faults: Callable[[], list[str]] = list
         """Describes each fault that an experiment holds in its own model of the links."""
-        self._cuts: set[frozenset[NodeId]] = set()
         self._delays_s: dict[tuple[NodeId, NodeId], float] = {}
         self._rates_bps: dict[tuple[NodeId, NodeId], float | None] = {}
         self._changed = trio.Event()
@@ -67,7 +65,7 @@ class Laboratory:
 
     def delay_s(self, a: NodeId, b: NodeId) -> float:
         """Return a link's one-way delay in real seconds, or infinity if it or an end is cut."""
-        if self._cuts and any(ends in self._cuts for ends in ({a}, {b}, {a, b})):
+        if self.state.faults and self.state.is_cut((a, b)):
             return math.inf
         return self._delays_s.get((a, b), 0.0)
 
@@ -116,20 +114,13 @@ class Laboratory:
         if state == self.state:
             return
         self.state = state
-        self._cuts = {frozenset(fault.ends) for fault in state.faults if fault.cut}
         self._delays_s.clear()
         self._rates_bps.clear()
-        for cable in state.cables:
+        for cable in state.cables_in_force().values():
             a, b = cable.ends
             self._delays_s[a, b] = self._delays_s[b, a] = cable.delay_ns / SECOND
             self._rates_bps[a, b] = cable.rate_bps
             self._rates_bps[b, a] = cable.back_rate_bps
-        for fault in state.faults:
-            for a, b in permutations(fault.ends, 2):
-                if fault.delay_ns is not None:
-                    self._delays_s[a, b] = fault.delay_ns / SECOND
-                if fault.rate_bps is not None:
-                    self._rates_bps[a, b] = fault.rate_bps
         self.notify()
 
     @contextmanager

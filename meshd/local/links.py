@@ -9,7 +9,7 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, partial, reduce
 from typing import Any, Literal
 
 import msgspec
@@ -143,7 +143,7 @@ class LocalLinks:
         state = self._folder.read()
         running = set(self.identities)
         return [
-            (a, b) for a, b in pairs if {a, b} <= running and not _is_cut(state, (ids[a], ids[b]))
+            (a, b) for a, b in pairs if {a, b} <= running and not state.is_cut((ids[a], ids[b]))
         ]
 
     def _connect(self, pairs: Sequence[NodePair]) -> None:
@@ -181,21 +181,19 @@ class LocalLinks:
                 names.setdefault(row["node"], row["name"])
             peers = daemon.client.get("/v1/peers")
             seen += [(ids[daemon.name], row["node"]) for row in peers if row["ready"]]
-        cables = {frozenset(cable.ends): cable for cable in state.cables}
+        cables = state.cables_in_force()
         links: dict[frozenset[NodeId], LocalLink] = {}
         for ends in (*(c.ends for c in state.cables), *seen, *(f.ends for f in state.faults)):
             cable = cables.get(frozenset(ends)) or EmulatedCable((ends[0], ends[-1]))
             fault = state.fault_at(ends)
-            delay_ns = cable.delay_ns if fault is None or fault.delay_ns is None else fault.delay_ns
-            rate_bps = fault.rate_bps if fault else None
             is_open = all(each in seen for each in (ends, ends[::-1]) if each[0] in ids.values())
             link = LocalLink(
                 between=tuple(names.get(end, end) for end in ends),
                 ids=ends,
-                state="up" if is_open and not _is_cut(state, ends) else "down",
-                delay_ms=delay_ns / MILLISECOND,
-                rate_bps=rate_bps or cable.rate_bps,
-                back_rate_bps=rate_bps or cable.back_rate_bps,
+                state="up" if is_open and not state.is_cut(ends) else "down",
+                delay_ms=cable.delay_ns / MILLISECOND,
+                rate_bps=cable.rate_bps,
+                back_rate_bps=cable.back_rate_bps,
                 fault=fault.describe() if fault else None,
             )
             links.setdefault(frozenset(ends), link)
@@ -244,12 +242,12 @@ class LocalLinks:
     def heal(self, pair: NodePair | None) -> list[LocalLink]:
         """End the fault of one link or of all, and return the healed links as they were before."""
         links = [self.find(pair)] if pair else self.view()
-        if pair and _is_cut(self._folder.read().healed(links[0].ids), links[0].ids):
+        if pair and self._folder.read().healed(links[0].ids).is_cut(links[0].ids):
             message = f"all links of {' or '.join(pair)} are cut; end that with: meshd local heal"
             raise InputError("usage", message)
         links = [link for link in links if link.fault]
-        for link in links:
-            self._folder.update(partial(LaboratoryState.healed, ends=link.ids))
+        if ends := [link.ids for link in links]:
+            self._folder.update(lambda state: reduce(LaboratoryState.healed, ends, state))
         self._refresh()
         self.reopen([name for link in links if link.state == "down" for name in link.between])
         return links
@@ -266,10 +264,6 @@ def _follows_folder(daemon: LocalDaemon) -> bool:
         if error.code != "bad-method":  # Release 0.6.0 has only POST at this path.
             raise
         return False
-
-
-def _is_cut(state: LaboratoryState, ends: Collection[NodeId]) -> bool:
-    return any(fault.cut and set(fault.ends) <= set(ends) for fault in state.faults)
 
 
 def _missing_news(daemon: LocalDaemon, others: dict[str, NodeId]) -> str:

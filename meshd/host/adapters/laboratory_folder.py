@@ -98,6 +98,24 @@ class LaboratoryState(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Return the fault of a link or of one node, or None if it has none."""
         return next((each for each in self.faults if set(each.ends) == set(ends)), None)
 
+    def is_cut(self, ends: Collection[NodeId]) -> bool:
+        """Return whether a fault cuts a link, or all links of one of its ends."""
+        return any(fault.cut and set(fault.ends) <= set(ends) for fault in self.faults)
+
+    def cables_in_force(self) -> dict[frozenset[NodeId], EmulatedCable]:
+        """Return the delay and rates of each link, by its ends. A fault overrides the cable's."""
+        cables = {frozenset(cable.ends): cable for cable in self.cables}
+        for fault in self.faults:
+            ends = frozenset(fault.ends)
+            cable = cables.get(ends) or EmulatedCable((fault.ends[0], fault.ends[-1]))
+            cables[ends] = replace(
+                cable,
+                delay_ns=cable.delay_ns if fault.delay_ns is None else fault.delay_ns,
+                rate_bps=fault.rate_bps or cable.rate_bps,
+                back_rate_bps=fault.rate_bps or cable.back_rate_bps,
+            )
+        return cables
+
     def with_fault(self, fault: InjectedFault) -> LaboratoryState:
         """Add a fault. An earlier one of the same link keeps whatever the new one does not set.
 
