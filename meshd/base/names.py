@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import difflib
 import unicodedata
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from fnmatch import fnmatchcase
 from itertools import islice
 
@@ -22,22 +22,53 @@ LISTED_MAX = 24
 _ASCII_MARKS = {code: " " for code in range(128) if not chr(code).isalnum()}
 """Translation table that replaces every non-alphanumeric ASCII character with a space."""
 
+_SPELLING_CLASSES = frozenset({0, 8, 9, *range(84, 133)})
+"""Unicode's combining classes of letters, and of the marks that are no mere accents.
+
+Those are the voicing marks of kana (8), viramas (9), and the vowel signs and tone marks of South
+and Southeast Asian scripts.
+"""
+
 
 def fold(name: str) -> str:
     """Normalise a name for comparison: lower case, no accents, and words joined by single hyphens.
 
     Word boundaries are kept because `iridium-1-11` and `iridium-11-1` are different satellites.
+    So are the marks that spell a word, such as the vowel signs of Hindi and Thai.
     """
     if name.isascii():  # fast path: catalogues have thousands of names, nearly all ASCII
         return "-".join(name.lower().translate(_ASCII_MARKS).split())
     # Normalise twice: decomposition can produce capitals, and case folding can produce accents.
     plain = _without_accents(_without_accents(name).casefold())
-    return "-".join("".join(c if c.isalnum() else " " for c in plain).split())
+    return _hyphenated(plain, _is_part_of_word)
+
+
+def site_order(name: str) -> tuple[str, str]:
+    """Return the key by which sites are sorted, which decides their indices and the sky's digest.
+
+    Marks only break ties, because daemons of release 0.6.0 sort without them.
+    """
+    folded = fold(name)
+    if folded.isascii():
+        return folded, folded
+    unmarked = "".join(c for c in folded if not unicodedata.combining(c))
+    return _hyphenated(unmarked, str.isalnum), folded
+
+
+def _hyphenated(text: str, is_kept: Callable[[str], bool]) -> str:
+    return "-".join("".join(c if is_kept(c) else " " for c in text).split())
 
 
 def _without_accents(name: str) -> str:
     parts = unicodedata.normalize("NFKD", name)
-    return "".join(c for c in parts if not unicodedata.combining(c))
+    return "".join(c for c in parts if unicodedata.combining(c) in _SPELLING_CLASSES)
+
+
+def _is_part_of_word(character: str) -> bool:
+    if is_mark(character):  # Invisible marks must not tell two names apart.
+        name = unicodedata.name(character)
+        return "VARIATION SELECTOR" not in name and "GRAPHEME JOINER" not in name
+    return character.isalnum()
 
 
 def is_mark(character: str) -> bool:

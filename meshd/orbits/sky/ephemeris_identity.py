@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.base.names import fold
+from meshd.base.names import fold, site_order
 from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.rules import NO_NUMBER, SKY_RULES, designator_of
 from meshd.orbits.sky.tables import Segment
@@ -128,7 +128,7 @@ def _grouped(
         satellite.segments.append(segment)
         satellite.ids |= own
         satellite.names.setdefault(name, segment.name)
-    satellites.sort(key=lambda satellite: next(iter(satellite.names)))
+    satellites.sort(key=lambda satellite: site_order(next(iter(satellite.names))))
     if not shared:
         return satellites, []
     return satellites, [

@@ -28,7 +28,7 @@ from dataclasses import fields, replace
 from typing import Any, NamedTuple
 from unicodedata import normalize
 
-from meshd.base.names import fold
+from meshd.base.names import fold, site_order
 from meshd.orbits.sky.elements import Elements, RejectedEntry, object_id_of, print_of
 from protocols.types import MICROSECOND
 
@@ -89,13 +89,14 @@ def identify(sets: Sequence[FiledSet]) -> Identified:
         if e.norad_id not in NO_NUMBER and e.object_id:
             ids.setdefault(e.norad_id, set()).add(e.object_id)
             numbers[e.object_id, fold(e.name)] = e.norad_id
-    groups: dict[tuple[int, str, str], list[FiledSet]] = {}
+    groups: dict[tuple[int, str, tuple[str, str]], list[FiledSet]] = {}
     for each in sets:
         e = each.elements
         number = (
             numbers.get((e.object_id, fold(e.name)), 0) if e.norad_id in NO_NUMBER else e.norad_id
         )
-        key = number, e.object_id or min(ids.get(number, ("",))), "" if number else fold(e.name)
+        name = site_order("" if number else e.name)
+        key = number, e.object_id or min(ids.get(number, ("",))), name
         groups.setdefault(key, []).append(each)
     refused: list[RejectedEntry] = []
     warnings = [

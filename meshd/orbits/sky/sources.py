@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from meshd.base.intake.text import Document
-from meshd.base.names import fold
+from meshd.base.names import fold, site_order
 from meshd.orbits.sky import presets
 from meshd.orbits.sky.elements import Catalog, Elements, RejectedEntry, make_catalog
 from meshd.orbits.sky.ephemeris_identity import Matched, match_ephemerides
@@ -178,7 +178,9 @@ class _Satellites:
         self.refused = [*(item for item in self.refused if item.code != "superseded"), *conflicts]
         self.warnings += shared_numbers
         unique = {segment.digest: segment for segment in self.segments}
-        self.segments = sorted(unique.values(), key=lambda s: (fold(s.name), s.begin, s.digest))
+        self.segments = sorted(
+            unique.values(), key=lambda s: (site_order(s.name), s.begin, s.digest)
+        )
 
     def prefer_ephemerides(self, rules: int) -> dict[str, str]:
         """Drop the elements of each satellite that has an ephemeris, and return its other names."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from meshd.base.names import fold
+from meshd.base.names import fold, site_order
 from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.changes import (
     BookingChange,
@@ -214,17 +214,17 @@ def _with_satellites(sky: Sky, sites: Mapping[str, SkyChange], renamed: set[str]
     return sky_from_parts(Sgp4.of_histories(histories) if histories else None, tables)
 
 
-def _identity(elements: Elements) -> tuple[int, str, str]:
+def _identity(elements: Elements) -> tuple[int, str, tuple[str, str]]:
     """Return the key by which satellites with elements are ordered, as when files are read."""
     number = 0 if elements.norad_id in NO_NUMBER else elements.norad_id
-    return number, elements.object_id, fold(elements.name)
+    return number, elements.object_id, site_order(elements.name)
 
 
 def _tables(sky: Sky, new: Sequence[NewEphemeris], is_kept: Callable[[str], bool]) -> Tables | None:
     """Return the new ephemerides together with those of `sky` that are kept, or None for none."""
     segments: list[Segment] = [each for each in sky.segments if is_kept(each.name)]
     segments += [segment for each in new for segment in each.segments()]
-    segments.sort(key=lambda each: (fold(each.name), each.begin, each.digest))
+    segments.sort(key=lambda each: (site_order(each.name), each.begin, each.digest))
     aliases = {alias: name for alias, name in sky.aliases.items() if is_kept(name)}
     aliases |= {alias: each.name for each in new for alias in each.aliases}
     return replace(Tables.of(segments), aliases=aliases) if segments else None
@@ -237,7 +237,7 @@ def _stations(
     stations = [each for each in before if fold(each.name) not in sites]
     stations += [each.station for each in sites.values() if isinstance(each, NewStation)]
     free = (each for each in stations if not sky.has_satellite(each.name))
-    return sorted(free, key=lambda each: fold(each.name))
+    return sorted(free, key=lambda each: site_order(each.name))
 
 
 def _booked(sky: Sky, winners: _Winners, horizon: Instant) -> BookedPasses:
