@@ -90,6 +90,12 @@ CONSTELLATIONS = (
         "bad-policy",
     ),
     Limit(
+        "time between two selections of laser pairs, `tick`",
+        "meshd.orbits.contacts:TICK_MAX_NS",
+        "ns",
+        "bad-policy",
+    ),
+    Limit(
         "acquisition time under the `lattice` policy",
         "meshd.orbits.contacts:LATTICE_ACQUISITION_MAX_NS",
         "ns",

@@ -36,6 +36,9 @@ STEP_MIN_NS = 100 * MILLISECOND
 STEP_MAX_NS = 24 * HOUR
 """Maximum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
+TICK_MAX_NS = 48 * HOUR
+"""Maximum `LinkPolicy.tick_ns`. A plan holds the positions of all sites over whole ticks."""
+
 STAY_NS = 30 * MINUTE
 """Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
 
@@ -498,12 +501,18 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
         raise InputError("bad-policy", "the acquisition time must be from 0 to 10 minutes")
     if not STEP_MIN_NS <= p.step_ns <= STEP_MAX_NS or p.step_ns % MILLISECOND:
         raise InputError("bad-policy", "the step must be from 100ms to 24h, in whole milliseconds")
-    if p.tick_ns % (30 * SECOND):
-        raise InputError(
-            "bad-policy", "the tick must be a multiple of 30 s, the orbit sampling step"
-        )
     _check_positive(p)
+    _check_tick(p)
     return policy
+
+
+def _check_tick(policy: LinkPolicy) -> None:
+    if policy.tick_ns % (30 * SECOND):
+        message = "the tick must be a multiple of 30 s, the orbit sampling step"
+        raise InputError("bad-policy", message)
+    if policy.has_uneven_tick and policy.tick_ns > TICK_MAX_NS:
+        message = f"the tick must be at most {TICK_MAX_NS // HOUR}h"
+        raise InputError("bad-policy", f"{message}, because a plan holds the orbits of whole ticks")
 
 
 def _check_positive(policy: LinkPolicy) -> None:

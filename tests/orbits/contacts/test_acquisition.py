@@ -18,6 +18,7 @@ from meshd.orbits.sky import Sky, parse_time
 from meshd.orbits.sky.formats.hypatia import FixedLinks
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
+from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
 from tests.orbits.contacts.skies import NOON, irregular_elements, sky_of
 
@@ -101,6 +102,14 @@ def test_turns_count_once_even_if_they_are_too_quick_to_lock_on(rules: int) -> N
 def test_a_tick_may_exceed_a_day() -> None:
     policy = policy_with(RING, {"isl": "nearest", "tick_ns": 25 * HOUR})
     assert build_plan(RING, policy, NOON, NOON + MINUTE).n_contacts == 12
+
+
+@pytest.mark.parametrize("tick_ns", [4 * HOUR, 25 * HOUR])
+def test_earlier_rules_refuse_a_tick_that_began_long_before_the_window(tick_ns: int) -> None:
+    policy = policy_with(RING, {"isl": "nearest", "tick_ns": tick_ns, "rules": 4})
+    start = NOON - NOON % tick_ns + 3 * HOUR
+    with pytest.raises(InputError, match="use tick=30m or less, or rules=5"):
+        build_plan(RING, policy, start, start + MINUTE)
 
 
 def random_case(isl: str, rng: random.Random) -> tuple[Sky, dict[str, Any]]:

@@ -45,6 +45,7 @@ def test_a_stated_elevation_replaces_the_limit_of_length() -> None:
         ({"antennas": 65}, "64 antennas"),
         ({"acquisition_ns": -1}, "acquisition"),
         ({"tick_ns": 7}, "multiple of 30 s"),
+        ({"isl": "nearest", "tick_ns": 49 * HOUR}, "at most 48h"),
         ({"slew_max_deg_s": float("nan")}, "not finite"),
     ],
 )

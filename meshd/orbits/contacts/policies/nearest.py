@@ -29,6 +29,7 @@ from meshd.orbits.kernels.contact_edges import SitePairs
 from meshd.orbits.kernels.matching import parts
 from meshd.orbits.kernels.visibility import CROSS
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from protocols.errors import InputError
 from protocols.types import Duration, Instant
 
 _FIRST_RULES_RANGE_KM = 4_500.0
@@ -264,8 +265,17 @@ class NearestPairs:
         return self._geometry.trajectory.states_at_knot(self._knot(tick))[0]
 
     def _knot(self, tick: Instant) -> int:
+        """Return the index of the trajectory's sample at the start of a tick.
+
+        Before version 5 of the rules, a long tick can start before the trajectory. The index then
+        counts from its end, which must stay so for daemons of earlier releases to agree.
+        """
         trajectory = self._geometry.trajectory
-        return (tick - trajectory.first) // trajectory.step_ns
+        knot = (tick - trajectory.first) // trajectory.step_ns
+        if knot < 0 and -knot > trajectory.knots().size:
+            message = f"the tick is too long for this window under rules={self._policy.rules}"
+            raise InputError("bad-policy", f"{message}; use tick=30m or less, or rules=5")
+        return knot
 
 
 def _joined(intervals: list[Intervals]) -> Intervals:
