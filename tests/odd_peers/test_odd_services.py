@@ -88,10 +88,24 @@ def test_no_altered_raft_message_ends_a_node(world, kind):
     message = replace(example, job=group.id, term=group.raft.hard_state.term)
     if kind is AppendRows:
         message = snapshot(group.id, group.guardians, group.raft.rows)
+    reached = []
+    member = groups(world)["b"].raft
+    on_message = member.on_message
+
+    def record(source, received, now):
+        reached.append(received)
+        return on_message(source, received, now)
+
+    member.on_message = record
     # A higher term makes every later message stale, so those come last.
     for data in (*variants_of(world, message, skipped=".term"), *variants_of(world, message)):
         for source, node in ("ab", "ba", "ad", "dc"):
             send_payload(world, source, node, SERVICE_GUARD_PORT, data)
+    assert len({encode(each) for each in reached if type(each) is kind}) > 3
+    for name in "abcd":  # A guardian's false messages may spoil the service, but not the node.
+        answers = begin_request(world, name, CallService("ledger", "show", "id", wait_s=1.0))
+        world.run_while(lambda answers=answers: not answers, world.now + 10 * SECOND)
+        assert answers and getattr(answers[0], "code", "answered") != "internal"
 
 
 def snapshot(service, members, rows):
