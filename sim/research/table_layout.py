@@ -7,9 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from meshd.base.intake.tables import TITLE_LINES_MAX, TableRow, read_table, split_row
+from meshd.base.intake.tables import TITLE_LINES_MAX, TableRow, column_names, read_table, split_row
 from meshd.base.intake.text import plain_blanks
-from meshd.base.names import fold
 
 _VALUE = re.compile(r"[+\-\u2212]?\.?\d|#N/A|#[A-Z/0]+[!?]")
 """Pattern for the start of a number, a time or a spreadsheet's error, as opposed to a heading."""
@@ -65,7 +64,7 @@ def open_table(
         lines = [delimiter.join(line.split(delimiter)[: len(known)]) for line in lines]
     else:
         headings = [f"column {number}" for number in range(1, width + 1)]
-    header = [fold(heading).upper().replace("-", "_") for heading in headings]
+    header = column_names(headings)
     quoted = delimiter.join('"' + heading.replace('"', '""') + '"' for heading in headings)
     found = read_table("\n".join([quoted, *lines[start:]]), lambda own: set(own) == set(header))
     comments = (line for line in lines[start:] if line.startswith("#"))

@@ -10,7 +10,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import NodeContext, new_context
 from meshd.network.gossip.gossip import Gossip
-from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
+from meshd.network.gossip.scope import GossipScope
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.ownership import Ownership
@@ -35,10 +35,10 @@ def lone_context(me: NodeId, taking_run_reports: Iterable[NodeId] = ()) -> NodeC
 
 
 def new_gossip(
-    context: NodeContext, rng: Random, trust: Trust | None = None, scope: GossipScope = WHOLE_MESH
+    context: NodeContext, rng: Random, trust: Trust | None = None, scope: GossipScope | None = None
 ) -> Gossip:
     keys = modelled_signer(context.me), modelled_verifier()
-    return Gossip(context, rng, *keys, trust or open_trust(context.me), scope)
+    return Gossip(context, rng, *keys, trust or open_trust(context.me), scope or GossipScope())
 
 
 def new_runner(

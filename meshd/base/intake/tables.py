@@ -92,7 +92,7 @@ def read_table(
     for number, line in enumerate(islice(lines, TITLE_LINES_MAX), start=1):
         for delimiter in DELIMITERS:
             headings = split_row(line[:HEADER_CHARS_MAX], delimiter)
-            if len(headings) > 1 and is_header(_columns(headings)):
+            if len(headings) > 1 and is_header(column_names(headings)):
                 marks = cache(partial(_decimal_marks, lines.getvalue, lines.tell(), delimiter))
                 plain = partial(_plain, decimal_marks=marks) if has_numbers else str
                 remarks = (*titles, *_COMMENT_LINE.findall(text, lines.tell() - 1))
@@ -122,7 +122,7 @@ def _rows(
 ) -> Iterator[TableRow]:
     reader = csv.reader(chain(lines, "\n"), delimiter=delimiter, skipinitialspace=True)
     line = above + 1
-    header = _columns(written)
+    header = column_names(written)
     headings = dict(zip(header, written, strict=True))
     width = _width(header)
     try:
@@ -132,8 +132,8 @@ def _rows(
             line = above + reader.line_num + 1
             if not any(cells) or _COMMENT.match("".join(cells)):
                 continue
-            if set(_columns(cells[:2])) <= set(header) and is_header(_columns(cells)):
-                header = _columns(cells)  # concatenated files each have their own header
+            if set(column_names(cells[:2])) <= set(header) and is_header(column_names(cells)):
+                header = column_names(cells)  # concatenated files each have their own header
                 headings = dict(zip(header, cells, strict=True))
                 width = _width(header)
                 continue
@@ -154,7 +154,8 @@ def _width(header: list[str]) -> int:
     return max(at for at, name in enumerate(header) if name) + 1
 
 
-def _columns(cells: list[str]) -> list[str]:
+def column_names(cells: list[str]) -> list[str]:
+    """Normalise a table's headings to the keys of its rows, such as `START_TIME`."""
     return [fold(cell).upper().replace("-", "_") for cell in cells]
 
 

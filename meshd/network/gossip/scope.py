@@ -64,10 +64,6 @@ class GossipScope:
         return min(wanted_ns, self.ttl_max_ns)
 
 
-WHOLE_MESH = GossipScope()
-"""The scope in which every node knows every other node, and only beacons have a hop limit."""
-
-
 def scope_of(router: Router) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:

@@ -40,7 +40,7 @@ from meshd.network.forwarding.dialing import UNTRUSTED_RETRY_NS
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
-from meshd.network.gossip.scope import WHOLE_MESH
+from meshd.network.gossip.scope import GossipScope
 from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
 from meshd.routing.plan_router import PlanRouter
@@ -281,7 +281,7 @@ def test_a_revoked_or_expired_node_is_reported_once() -> None:
 
 
 def gossip(trust: Trust, rows: tuple[tuple[str, bytes], ...] = ()) -> tuple[Gossip, list[Effect]]:
-    machine = Gossip(lone_context(ME), Random(1), modelled_signer(ME), KNOWN, trust, WHOLE_MESH)
+    machine = Gossip(lone_context(ME), Random(1), modelled_signer(ME), KNOWN, trust, GossipScope())
     return machine, machine.handle(Started(rows), T0)
 
 
