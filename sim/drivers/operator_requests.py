@@ -64,12 +64,6 @@ def post_requests(
         world.requests.ask(request, watcher, {cid_of_compacted(each): each for each in files})
 
 
-def announce_outage(world: World, name: str, outage: PlannedOutage) -> None:
-    """Ask a modelled node to plan an outage of its own, and let it handle that request."""
-    world.requests.ask(_outage(name, world.host(name).id, outage))
-    world.run_until(world.now)
-
-
 def _outage(name: str, node: NodeId, outage: PlannedOutage) -> ClientRequest:
     return ClientRequest(name, PlanOutage(node, outage), "the planned `outage`")
 

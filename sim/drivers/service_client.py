@@ -6,15 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import msgspec
-
-from meshd.core.operator_requests import StartService
-from protocols.jobspec import JobSpec
-from protocols.types import SECOND, Duration
 from sim.drivers.operator_requests import post_requests
 from sim.drivers.service_callers import ServiceCallers
-from sim.engine.repeated_bytes import Content
-from sim.engine.requests import ClientRequest
 from sim.scenario.actions import (
     Announce,
     AskServiceAction,
@@ -66,24 +59,3 @@ class ServiceClient:
         return self._world.recorder.turns.total(
             (host.name, host.node) for host in hosts if host.node
         )
-
-
-def start_service(
-    world: World,
-    name: str,
-    service: str,
-    turn: JobSpec,
-    program: Content,
-    every_ns: Duration,
-    turns: int = 0,
-) -> None:
-    """Store a service's program on the named node, and ask that node to manage the service.
-
-    Args:
-        service: Name of the service.
-        turn: The job spec that each turn of the service runs.
-        turns: The number of turns, or 0 for a service that does not end.
-    """
-    world.store(name, program)
-    body = StartService(service, msgspec.msgpack.encode(turn), every_ns / SECOND, turns)
-    world.requests.ask(ClientRequest(name, body, f"`serve` of {service}"))

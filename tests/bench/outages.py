@@ -21,12 +21,12 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.holder.shard_runner import HeldShard, WorkPolicy
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
-from sim.drivers.operator_requests import announce_outage
 from sim.experiment import DriverName, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
 from sim.scenario.lattice_plan import plan_of_lattice
 from sim.world import World, WorldOptions
+from tests.sim.operator_steps import announce_outage
 
 MANOEUVRES_PER_YEAR = 40
 """Number of manoeuvres of each satellite in a year."""

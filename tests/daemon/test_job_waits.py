@@ -24,9 +24,9 @@ from meshd.scheduler.placement.request import PlacementRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, JobId, NodeId
-from sim.drivers.operator_requests import announce_outage
 from sim.engine.modelled_shards import task_command
 from sim.world import World, WorldOptions
+from tests.sim.operator_steps import announce_outage
 
 NOON = parse_time("2026-01-01T12:00:00Z")
 """The time at which the worlds of these tests start."""

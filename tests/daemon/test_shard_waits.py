@@ -20,8 +20,8 @@ from meshd.scheduler.placement.wait import Awaited
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId
-from sim.drivers.operator_requests import announce_outage
 from sim.world import World
+from tests.sim.operator_steps import announce_outage
 from tests.stored_scenarios import StoredScenario
 
 TESTS = Path(__file__).parents[1]

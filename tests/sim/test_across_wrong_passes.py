@@ -11,9 +11,9 @@ from msgspec import msgpack
 from meshd.core import BlobWanted, DrainChanged, FilePublished, FilesWanted, StandingJobWanted
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
-from sim.drivers.service_client import start_service
 from sim.engine.modelled_shards import filter_command
 from sim.world import World, post_letter
+from tests.sim.operator_steps import start_service
 from tests.sim.wrong_passes import (
     BREAKS,
     CASES,

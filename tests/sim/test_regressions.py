@@ -15,11 +15,11 @@ from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.cid import cid_of
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
-from sim.drivers.service_client import start_service
 from sim.engine.modelled_shards import HostWorkers
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
 from sim.scenario.workload import modelled_job, modelled_service_turn
 from sim.world import World, WorldOptions, submit_job
+from tests.sim.operator_steps import start_service
 from tests.stored_scenarios import violation_in
 
 

@@ -7,12 +7,12 @@ import pytest
 from meshd.core import RecordsLoaded
 from protocols.certificate import Revocations
 from protocols.types import SECOND
-from sim.drivers.service_client import start_service
 from sim.scenario.actions import Serve
 from sim.scenario.workload import modelled_service_turn
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.scheduler.jobs.service_groups import groups, serve
 from tests.sim.operator_statements import ONE, operator_says, serial_of
+from tests.sim.operator_steps import start_service
 from tests.sim.sample_worlds import cabled
 
 

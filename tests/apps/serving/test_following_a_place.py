@@ -19,12 +19,12 @@ from meshd.orbits.sky.stations import ground_points_deg
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.drivers.discrete_event import NodeMesh, run_mesh
-from sim.drivers.service_client import start_service
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Action, Infer, Kill, Serve, ServeModel
 from sim.scenario.schema import LinkRules, Scenario
 from sim.scenario.topology import Topology, build_topology
 from sim.scenario.workload import modelled_service_turn
+from tests.sim.operator_steps import start_service
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("isl", ["plus-grid", "lattice"])]
 

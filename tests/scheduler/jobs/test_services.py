@@ -28,8 +28,8 @@ from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_KEPT_MAX, SERVI
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
-from sim.drivers.operator_requests import announce_outage
 from sim.world import World, WorldOptions
+from tests.sim.operator_steps import announce_outage
 
 pytestmark = pytest.mark.long
 
