@@ -7,6 +7,7 @@ import pytest
 from tests.stored_scenarios import violation_in
 
 FINDINGS = {
+    "list-for-an-outdated-presence": "A presence without features hides no second copies.",
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",

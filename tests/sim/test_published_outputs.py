@@ -17,6 +17,7 @@ from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols.cid import cid_of
+from protocols.features import V4, V5
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
@@ -243,6 +244,19 @@ def test_a_follower_of_an_earlier_release_gets_a_list_without_second_copies():
     shown = files.changes(0, world.now, is_earlier=True)
     assert (shown.added, shown.checksum) == (alone.added, alone.checksum)
     assert alone.added == (PublishedFile("first", cid_of(b""), 0, world.now, FIRST_COPY),)
+
+
+@pytest.mark.parametrize(("features", "names"), [((), ["copy"]), ((V4,), []), ((V4, V5), ["copy"])])
+def test_second_copies_are_hidden_only_from_a_follower_that_would_misread_them(features, names):
+    world = cabled("ab")
+    world.run_for(5 * SECOND)
+    publisher = world.node("b")
+    publisher.files.put_output(OutputFile("copy", cid_of(b""), 0), SECOND_COPY, world.now)
+    follower = publisher.router.directory.members[world.host("a").id]
+    presence = msgspec.structs.replace(follower.presence, features=features)
+    publisher.router.directory.update(replace(follower, presence=presence))
+    reply = publisher.listings._changes_for(follower.node, 0, world.now)
+    assert [file.name for file in reply.added] == names
 
 
 def without_the_holder() -> World:

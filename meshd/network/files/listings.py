@@ -262,7 +262,14 @@ class FileListings:
         return self._on_changes(node, message, now)
 
     def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
-        is_earlier = not self._router.directory.supports(node, abilities.PUBLISHED_OUTPUTS)
+        """Return the reply to a follower, without second copies if it would misread them.
+
+        A node without file lists never asks for one. If the follower's presence lacks them, it is
+        outdated, as after an upgrade, and the follower is treated like one without a presence.
+        """
+        supports = self._router.directory.supports
+        has_lists = supports(node, abilities.FILE_LISTS)
+        is_earlier = has_lists and not supports(node, abilities.PUBLISHED_OUTPUTS)
         return self._own.changes(after, now, is_earlier=is_earlier)
 
     def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:
