@@ -41,7 +41,7 @@ HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 WORDS_MAX = {"guide": 25_000, "design": 28_000}
 """Maximum number of words in all pages of a folder, counted as `wc -w` does."""
 
-HAND_WRITTEN_WORDS_MAX = 157_000
+HAND_WRITTEN_WORDS_MAX = 155_250
 HAND_WRITTEN = sorted(
     set((ROOT / "docs").rglob("*.md"))
     - {REFERENCE / name for name in (*GENERATED, "protocol.md") if name != "security.md"}
