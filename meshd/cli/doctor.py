@@ -9,13 +9,14 @@ import os
 import shutil
 import sqlite3
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any, Literal
 
 import typer
 
+from meshd.base.distribution import RUNTIME_PACKAGES, has_runtime
 from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
 from meshd.cli.problems import DOWN_ADVICE, describe_down_links, describe_group
@@ -184,11 +185,13 @@ def _daemon(client: Client) -> Iterator[Finding]:
     except MeshError as error:
         yield Finding("daemon", "warning", error.message)
         yield from _sandbox(client, {})
+        yield from _runtimes([kind for kind in RUNTIME_PACKAGES if has_runtime(kind)])
         return
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
     if "sandbox" in status:  # Releases up to 0.2.0 have none.
         yield from _sandbox(client, status)
+    yield from _runtimes(status.get("kinds", RUNTIME_PACKAGES))
     yield from _links(status)
     yield _encryption(status)
     yield from _drains(status)
@@ -246,6 +249,15 @@ def _sandbox(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
     yield Finding("sandbox", state, describe_sandbox(sandbox), advice)
     if allows_commands and "image_obstacle" in sandbox:  # Releases up to 0.3.0 run no images.
         yield _images(sandbox["image_obstacle"])
+
+
+def _runtimes(kinds: Collection[str]) -> Iterator[Finding]:
+    """Warn of each runtime that a node lacks, given the kinds of work that it can run."""
+    for kind, package in RUNTIME_PACKAGES.items():
+        if kind not in kinds:
+            found = f"this node runs no work of kind {kind!r}, because it lacks {package}"
+            advice = "install that package in the daemon's environment, and restart the daemon"
+            yield Finding("runtime", "warning", found, advice)
 
 
 def _images(obstacle: str) -> Finding:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.base.distribution import installed_version
+from meshd.base.distribution import RUNTIME_PACKAGES, installed_version
 from meshd.base.names import some_names
 from meshd.cli.event_kinds import EVENT_KINDS, check_event_kind
 from meshd.cli.job_words import speed_column
@@ -184,9 +184,12 @@ def _work(answer: dict[str, Any]) -> str:
     if not answer["slots"]:
         return "runs no shards: it has no slots"
     source = "any node" if answer["accepts_remote_jobs"] else "this node only"
+    kinds = ", ".join(answer["kinds"]) or "nothing"
+    if missing := [name for kind, name in RUNTIME_PACKAGES.items() if kind not in answer["kinds"]]:
+        kinds += f" (lacks {' and '.join(missing)})"
     return (
         f"{answer['running']} of {answer['slots']} slots busy, {answer['queued']} queued; "
-        f"runs {', '.join(answer['kinds'])}; accepts jobs of {source}"
+        f"runs {kinds}; accepts jobs of {source}"
     )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from meshd.base.distribution import has_runtime
 from meshd.daemon.api.schema import SandboxStatus
 from meshd.daemon.api.socket_path import outside_folders
 from meshd.host.adapters.home_age import mark_if_new
@@ -27,9 +28,13 @@ def hidden_from_jobs(home: Path, sandbox: Sandbox) -> Iterator[None]:
 
 
 def runnable_kinds(config: Config, sandbox: Sandbox) -> tuple[str, ...]:
-    """Return the kinds of shard that a daemon accepts: no commands if `strict` is unenforceable."""
+    """Return the kinds of shard that a daemon accepts.
+
+    Each kind needs its runtime to be installed. Commands are refused if `strict` is unenforceable.
+    """
     is_refused = sandbox.enforcement.commands == "refused"
-    return tuple(kind for kind in config.kinds if not (is_refused and kind == "command"))
+    installed = filter(has_runtime, config.kinds)
+    return tuple(kind for kind in installed if not (is_refused and kind == "command"))
 
 
 def sandbox_status(sandbox: Sandbox) -> SandboxStatus:

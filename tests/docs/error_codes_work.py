@@ -496,7 +496,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "List the served models with `meshd model ls`.",
         ),
         "missing-extra": (
-            "Language models need the optional dependencies of the `models` extra.",
+            "ONNX models need onnxruntime, and language models also need the `models` extra.",
             "Run the install command in the message.",
         ),
         "hub-unreachable": ("The model hub does not respond.", "Retry, or name a local folder."),

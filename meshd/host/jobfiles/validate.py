@@ -19,6 +19,7 @@ from typing import Any
 
 from msgspec import UNSET
 
+from meshd.base.distribution import has_runtime
 from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
@@ -229,12 +230,13 @@ def content_faults(work: WorkSpec, folder: Path, shards: int) -> Iterator[tuple[
     """Yield (key, message) for each model or input file whose contents are unusable.
 
     An input is also unusable if it is too short to split into `shards` pieces. Missing and
-    oversized files are skipped, because other checks report them.
+    oversized files are skipped, because other checks report them. Without wasmtime, a module is
+    checked only by the node that runs it.
     """
     path = folder / work.model
     session = None
     try:
-        if work.kind == "wasm" and _is_readable(path):
+        if work.kind == "wasm" and _is_readable(path) and has_runtime("wasm"):
             from meshd.host.workers.child import (
                 wasm,  # imports wasmtime, so load it only when needed
             )

@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from meshd.base.child_python import python_command
+from meshd.base.distribution import has_runtime
 
 PROBE_S = 120.0
 """Timeout of the subprocess that probes for accelerators."""
@@ -40,7 +41,7 @@ def detect_accelerators() -> tuple[str, ...]:
     The probe runs in a subprocess, so that the daemon loads neither onnxruntime nor drivers. The
     result is empty if the probe crashes or times out.
     """
-    if _is_cpu_build():
+    if not has_runtime("onnx") or _is_cpu_build():
         return ()
     program = "from meshd.host.workers.child.onnx import *; print('\\n=', *working_accelerators())"
     try:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from meshd.base.distribution import RUNTIME_PACKAGES
 from meshd.core.trust.policy import TrustPolicy
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
@@ -199,6 +200,8 @@ def _check_kind(
     able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
     if able >= copies:
         return
+    working = [node for node, beacon in beacons.items() if beacon.slots]
+    closed = [node for node in working if not beacons[node].kinds and node != context.me]
     message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
     if able:
         message += f", and verify = {spec.verify!r} asks for {copies}"
@@ -206,10 +209,12 @@ def _check_kind(
         message += "; start one with --allow-command"
         if context.facts.refuses_commands:
             message += "; this node takes none, because it cannot enforce --sandbox strict"
-    if closed := [node for node, beacon in beacons.items() if beacon.slots and not beacon.kinds]:
+    elif len(working) > len(closed):
+        message += f"; install {RUNTIME_PACKAGES[kind]} on one, and restart it"
+    if closed:
         names = ", ".join(map(context.names.name_of, closed[:_MISSING_MAX]))
         message += f"; {names} would need --accept-jobs yes"
-    elif not any(beacon.slots for beacon in beacons.values()):
+    elif not working:
         message += "; each is drained (meshd undrain ends that), or needs --slots above 0"
     raise MeshError("no-candidates", message)
 
@@ -273,10 +278,10 @@ def _lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
         return "would need --slots above 0"
     if kind in kinds:
         return ""
-    if not kinds:
+    if not kinds and node != context.me:
         return "would need --accept-jobs yes"
     if kind != "command":
-        return f"runs no work of kind {kind!r}"
+        return f"runs no work of kind {kind!r}, which needs the package {RUNTIME_PACKAGES[kind]}"
     if node == context.me and context.facts.refuses_commands:
         return "takes no commands, because it cannot enforce --sandbox strict"
     return "would need --allow-command"

@@ -274,7 +274,8 @@ class DaemonStatus(DaemonIdentity):
     memory_configured: bool
     """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
     kinds: list[str]
-    """The kinds of shard that the node runs: `onnx`, `wasm` and, if allowed, `command`."""
+    """The kinds of shard that the node runs: `onnx` and `wasm` if their runtimes are installed,
+    and `command` if it is allowed."""
     accepts_remote_jobs: bool
     """Whether the node runs work submitted by other nodes."""
     running: int

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import msgspec
 from msgspec import UNSET
 
+from meshd.base.distribution import has_runtime
 from meshd.core import RunShard, ShardFinished
 from meshd.host.workers.child import command, limits
 from meshd.host.workers.child.out_files import (
@@ -147,8 +148,11 @@ class Worker:
         return folder.stderr.stat().st_size > 0 or os.access(folder.out_archive, os.F_OK)
 
     def load_runtimes(self) -> None:
-        """Import onnxruntime and wasmtime now, so that no shard's limits have to cover that."""
-        _ = self._models, self._modules
+        """Import the installed runtimes now, so that no shard's limits have to cover that."""
+        if has_runtime("onnx"):
+            _ = self._models
+        if has_runtime("wasm"):
+            _ = self._modules
 
     @cached_property
     def _models(self) -> OnnxRunner:

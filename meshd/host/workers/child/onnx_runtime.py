@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from meshd.base.distribution import has_runtime, missing_runtime
 from meshd.base.telemetry import disable_telemetry
+
+if not has_runtime("onnx"):
+    raise missing_runtime("onnx")
 
 disable_telemetry()
 
