@@ -35,6 +35,7 @@ FINDINGS = {
     "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
     "removal-queued-behind-a-follower": "the predecessor is not removed",
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
+    "restart-before-a-lease-expires": "A request for work ends a suspension.",
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",
     "renewal-through-a-drained-station": "A lease outlasts a pass over a drained relay.",

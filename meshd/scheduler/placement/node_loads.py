@@ -48,7 +48,7 @@ from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 SUSPENDED_NS = 60 * SECOND
 """Time after which an unresponsive node with a known idle load is offered work again.
 
-Normally its next beacon ends the suspension, but an idle node may never send one.
+Normally its next beacon or request for work ends the suspension, but it may never send either.
 """
 
 
@@ -179,6 +179,16 @@ class LoadTable:
         """Stop placing work on a node that did not answer, until it reports its load again."""
         self._search.reassess(node)
         self._suspended[node] = now
+
+    def on_work_requested(self, node: NodeId, now: Instant) -> None:
+        """End the suspension of a node that has since asked a holder for work.
+
+        An idle node sends no beacon, and its presence may predate the suspension, so this request
+        can be its only sign of life.
+        """
+        if node in self._suspended:
+            self._search.reassess(node)
+            self._lift_suspension(node, now - self.trip_ns(node, now))
 
     def _lift_suspension(self, node: NodeId, reported_at: Instant) -> None:
         if self._suspended.get(node, reported_at) < reported_at:

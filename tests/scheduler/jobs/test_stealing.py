@@ -109,6 +109,17 @@ def test_a_shard_moves_under_a_later_epoch_and_only_before_it_is_finished() -> N
     assert reports(effects) == [("replaced", 0, "moved"), ("offered", 0, "")]
 
 
+def test_a_suspended_node_gets_work_once_it_asks_for_some() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
+    harness.loads.suspend(C, T0)
+    proposal = Yield(J, 0, 1, C)
+    # This request was already on its way when the node was suspended.
+    assert harness.coordinator.on_yield(B, proposal, T0 + MILLISECOND) == []
+    assert offers(harness.coordinator.on_yield(B, proposal, T0 + SECOND)) == [(C, 0, 2)]
+
+
 def test_the_host_of_a_child_job_replaces_an_unknown_thief_by_an_idle_node() -> None:
     harness = CoordinatorHarness()
     child = child_id(J, 1)

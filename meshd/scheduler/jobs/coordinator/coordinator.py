@@ -466,6 +466,7 @@ class JobCoordinator:
             or not job.allows(JobEvent.LEASE_GRANTED)
         ):
             return []
+        self._loads.on_work_requested(proposal.node, now)
         if (
             job.shards[number].phase is not Phase.HELD
             or self.broker.rule is not None
