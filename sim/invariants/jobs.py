@@ -357,6 +357,8 @@ class StageInputs(Invariant):
         self._begun: set[tuple[NodeId, Lease]] = set()
         self._expired: set[tuple[NodeId, JobId, int | None, NodeId | None]] = set()
         """The leases that have expired, as (coordinator, job, shard, holder)."""
+        self._unanswered: dict[tuple[NodeId, JobId, int | None], NodeId | None] = {}
+        """The holder that has yet to accept a new leader's adoption, by (leader, job, shard)."""
         self._forgotten: set[tuple[NodeId, Lease]] = set()
         """Offers that a coordinator may repeat with other inputs, because its disk was rolled back.
 
@@ -371,6 +373,8 @@ class StageInputs(Invariant):
         for report in reports:
             if isinstance(report, ReportJob) and report.what == "adopted":
                 self._adopted(host, jobs[report.job], report)
+            elif isinstance(report, ReportJob) and report.what in ("offered", "held", "finished"):
+                self._unanswered.pop((host.id, report.job, report.shard), None)
             elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):
                 self._expired.add((host.id, report.job, report.shard, report.node))
             elif isinstance(report, ReportJob) and report.what == "handed-over":
@@ -396,13 +400,17 @@ class StageInputs(Invariant):
         """Record the inputs that an adopted run must have had.
 
         After an expiry, they are those that a new run would get. A new leader adopts shards that
-        are already running, and whose inputs need not exist any more.
+        are already running, and whose inputs need not exist any more. It may repeat such an
+        adoption if the holder has missed it, and the shard has not been offered since.
         """
         index = report.shard
         assert index is not None
         has_expired = (host.id, job.name, index, report.node) in self._expired
         self.reached["work was adopted after a gap"] += has_expired
-        is_checked = has_expired and index not in job.gangs
+        if not has_expired:
+            self._unanswered[host.id, job.name, index] = report.node
+        is_inherited = self._unanswered.get((host.id, job.name, index)) == report.node
+        is_checked = not is_inherited and index not in job.gangs
         due = self._takes(job, index) if is_checked else ()
         key = (host.id, (job.name, index, job.shards[index].epoch))
         self._due[key] = [due]
