@@ -62,6 +62,10 @@ class Gaps:
         """Return whether a node is out of contact now, or will be at the later time `at`."""
         return node != self._me and bool(self.arrival(node, now) or self._late_arrival(node, at))
 
+    def has_route(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a message to a node has a route, even one that waits for a contact."""
+        return node == self._me or self._router.next_hop(node, now) is not None
+
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect this node and another."""
         return self._router.is_intermittent(node, now)

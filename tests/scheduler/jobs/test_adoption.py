@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import JobCancelled, PayloadOffered
+from meshd.core import JobCancelled, PayloadOffered, ShardLogged
+from meshd.scheduler.jobs.holder.held_shard import LOG_INTERRUPTED
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
@@ -197,3 +198,25 @@ def test_holders_reach_a_member_that_joined_later() -> None:
     world.kill("a")
     world.run_for(20 * SECOND)
     assert running(world) == before and starts(world, job) == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("estimate_s", [18.0, 100.0])
+def test_the_log_of_a_partition_arrives_after_it(estimate_s: float) -> None:
+    """The shorter run ends during the partition, and the longer one is adopted after it."""
+    world = ring()
+    job = submit_long(world, shards=PAIR[:1], estimate_s=estimate_s, guardians=1)
+    world.run_for(2 * SECOND)
+    (host,) = [host for host in world.hosts.values() if host.runs]
+    (run,) = host.runs
+    world.deliver(host, ShardLogged(run, "before"))
+    world.run_for(SECOND)
+    world.partition("de")
+    for text in ("first", "second"):
+        world.run_for(6 * SECOND)
+        world.deliver(host, ShardLogged(run, text))
+    world.run_for(6 * SECOND)
+    world.heal()
+    world.run_for(40 * SECOND)
+    lines = world.node("a").scheduler.coordinator.log(job).lines
+    assert [line.text for line in lines] == ["before", LOG_INTERRUPTED, "first", "second"]

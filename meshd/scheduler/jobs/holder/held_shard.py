@@ -39,6 +39,9 @@ WITHHELD_MAX = 8
 LOG_DROPPED = "[earlier output was dropped while the node was out of contact]\n"
 """The log text that stands for the chunks beyond `WITHHELD_MAX`."""
 
+LOG_INTERRUPTED = "[the node lost contact here, so some output may be missing]\n"
+"""The log text that stands for the chunks that were sent before a partition was detected."""
+
 
 class RunState(StrEnum):
     """The progress of a shard on the node that holds it."""
@@ -80,6 +83,8 @@ class HeldShard:
     """Number of renewals since the shard finished, which paces retransmission of its report."""
     withheld: tuple[LogOutput | CheckpointSaved, ...] = ()
     """The reports that wait for the next contact with the coordinator."""
+    has_logged: bool = False
+    """Whether the run has written any log output."""
     secured_ns: Duration | None = None
     """The shard's total run time at the coordinator's checkpoint, or None if it has none."""
     lease: Lease = field(init=False)
@@ -112,10 +117,18 @@ class HeldShard:
         saved = [each for each in reports if isinstance(each, CheckpointSaved)]
         self.withheld = (*logs, *saved[-1:])
 
-    def take_withheld(self) -> tuple[LogOutput | CheckpointSaved, ...]:
+    def take_withheld(self, *, keeps_log: bool) -> tuple[LogOutput | CheckpointSaved, ...]:
+        """Remove and return the withheld reports, or only the checkpoint if `keeps_log` is set.
+
+        A kept log is never empty: it begins with a note that the chunks in flight may be lost.
+        """
         reports = self.withheld
         self.withheld = ()
-        return reports
+        if not keeps_log:
+            return reports
+        logs = tuple(each for each in reports if isinstance(each, LogOutput))
+        self.withheld = logs or (LogOutput(*self.lease, LOG_INTERRUPTED),)
+        return reports[len(logs) :]
 
     def _read_offer(self) -> None:
         """Update `lease` and `blobs` from the offer and the coordinator."""
@@ -202,6 +215,7 @@ class HeldShard:
         self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
         self._read_offer()
         self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
+        self.withheld = tuple(replace(report, epoch=adopt.epoch) for report in self.withheld)
         self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
         self.renewals = 0
 

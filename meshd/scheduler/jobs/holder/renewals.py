@@ -9,7 +9,7 @@ from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.bounds import SHARDS_RENEWED_MAX
-from protocols.job import JobMessage, Leased, Offer, Renew
+from protocols.job import CheckpointSaved, JobMessage, Leased, LogOutput, Offer, Renew
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 RENEWALS_A_LEASE = 3
@@ -46,6 +46,13 @@ class Renewals:
     def gap_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when a message to a node arrives, or None if the node is in contact."""
         return self._gaps.arrival(node, now)
+
+    def take_sendable(
+        self, shard: HeldShard, now: Instant
+    ) -> tuple[LogOutput | CheckpointSaved, ...]:
+        """Take a shard's withheld reports, but leave its log if that would be dropped unsent."""
+        is_cut_off = shard.has_logged and not self._gaps.has_route(shard.scheduler, now)
+        return shard.take_withheld(keeps_log=is_cut_off)
 
     def on_packet_lost(self, lost: PayloadLost) -> None:
         """Send the next renewal of an unreached coordinator's leases to the guardians as well.
@@ -93,7 +100,7 @@ class Renewals:
                     continue
                 is_leader = node == shard.scheduler
                 if is_leader and gap_ends[awaited] is None:
-                    messages += [(node, report) for report in shard.take_withheld()]
+                    messages += [(node, report) for report in self.take_sendable(shard, now)]
                 is_overdue = is_leader and shard.since <= ended_by
                 is_in_gap = gap_ends.get(node) is not None
                 if shard.finished and is_overdue and shard.repeats_report(is_in_gap=is_in_gap):

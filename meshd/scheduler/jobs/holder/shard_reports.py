@@ -80,9 +80,19 @@ class ShardReports:
         if self._renewals.gap_ends_at(shard.scheduler, now):
             shard.withhold(report)
             return []
-        reports = (*shard.take_withheld(), report)
+        reports = self._renewals.take_sendable(shard, now)
+        if shard.withheld and isinstance(report, LogOutput):
+            shard.withhold(report)  # It waits behind the log that a partition keeps here.
+        else:
+            reports += (report,)
         accepted = self._confirm(now)
         return [*accepted, *(self._messenger.send(shard.scheduler, each, now) for each in reports)]
+
+    def flush_log(self, shard: HeldShard, now: Instant) -> list[Effect]:
+        """Send a shard's withheld log, if there is a route to its coordinator."""
+        reports = self._renewals.take_sendable(shard, now)
+        logs = (each for each in reports if isinstance(each, LogOutput))
+        return [self._messenger.send(shard.scheduler, log, now) for log in logs]
 
     def finish(
         self,
@@ -143,8 +153,8 @@ class ShardReports:
         for shard, receipt, data in ended:
             assert shard.finished is not None
             shard.finished = replace(shard.finished, receipt=receipt and next(signed))
-            logs = (each for each in shard.take_withheld() if isinstance(each, LogOutput))
-            effects += [self._messenger.send(shard.scheduler, log, now) for log in logs]
+            if shard.withheld:
+                effects += self.flush_log(shard, now)
             sent = self._messenger.send(shard.scheduler, shard.finished, now)
             output = shard.finished.output
             sink = shard.offer.sink

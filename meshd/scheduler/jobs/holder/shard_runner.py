@@ -392,6 +392,7 @@ class ShardRunner:
             self._watch_run(shard, now)
         if shard.finished is not None:
             shard.finished = self._receipts.renewed(shard.finished)
+        reports += self._reports.flush_log(shard, now)
         messages = [Accept(*lease), *shard.saved[-1:], shard.finished]
         return reports + [self._messenger.send(leader, m, now) for m in messages if m is not None]
 
@@ -464,6 +465,7 @@ class ShardRunner:
         if shard is None:
             self.stopped.log(event.run, event.text, is_stdout=event.stdout_offset is not UNSET)
             return []
+        shard.has_logged = True
         offset = None if event.stdout_offset is UNSET else event.stdout_offset
         return self._reports.progress(shard, LogOutput(*shard.lease, event.text, offset), now)
 
