@@ -19,7 +19,7 @@ from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json, format_bytes, format_count
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import DAEMON_VARIABLE, Client
-from meshd.client.local_mesh import is_listening
+from meshd.client.local_mesh import FOLDER, is_listening, is_local_mesh
 from meshd.host.adapters.clock import MissionClock, parse_epoch
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
@@ -100,7 +100,8 @@ def restore(
 
     The home changes only if no file of the backup is altered, and it may have a new path. The
     command lists the letters that may be read again, and the jobs that had not finished. It keeps
-    the revocations that the home knows, and warns if it cannot.
+    the revocations that the home knows, and warns if it cannot. Without --home, a backup of a node
+    of the local mesh goes back to that node.
 
     Example: meshd restore /mnt/backups/alice-monday --home /tmp/alice
     """
@@ -110,10 +111,23 @@ def restore(
     if check:
         return _verify(folder, json)
     _check_local(home)
-    target = home_folder(home)
+    target = _default_target(folder) if home is None else home_folder(home)
     with _copying() as on_progress:
         restored = restore_home(folder, target, MissionClock().now(), on_progress, force=force)
     _print_restored(folder, target, restored, json)
+
+
+def _default_target(folder: Path) -> Path:
+    """Return the default home, or the node of its local mesh at which a backup was made."""
+    from meshd.host.backup.copying import explaining_errors
+    from meshd.host.backup.manifest import read_manifest
+
+    home = home_folder()
+    if not is_local_mesh(home / FOLDER):
+        return home
+    with explaining_errors(f"read {folder}", home):
+        original = Path(read_manifest(folder).homes[-1])
+    return original if original.parent == (home / FOLDER).resolve() else home
 
 
 def declare_home_restored(home: Path, flags: Mapping[str, Any]) -> None:

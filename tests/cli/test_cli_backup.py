@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from meshd.client import Mesh
+from meshd.client import Mesh, local_mesh
 from meshd.examples import DIGITS
 from meshd.host.adapters.identity import load_or_create
 from meshd.host.adapters.store import Store
@@ -75,12 +75,28 @@ def back_up_under_load(home: Path, backup: Path) -> tuple[list[str], int]:
     return sent, before
 
 
-def test_a_restore_warns_that_withdrawn_access_is_back(tmp_path: Path) -> None:
-    home = tmp_path / "a"
+def create_home(home: Path) -> None:
     with closing(Store(home / "store.db")) as store:
         store.open()
     load_or_create(home / "identity.key")
     (home / "blobs").mkdir()
+
+
+def test_only_a_backup_of_the_local_mesh_is_restored_into_it(tmp_path: Path) -> None:
+    default = tmp_path / "default"
+    node = local_mesh.node_home(default / local_mesh.FOLDER, 1)
+    create_home(node)
+    (node.parent / local_mesh.MARKER).touch()
+    run(default, "backup", tmp_path / "local")
+    assert run(default, "restore --force --json", tmp_path / "local")["home"] == str(node)
+    create_home(tmp_path / "other")
+    run(tmp_path / "other", "backup", tmp_path / "foreign")
+    assert run(default, "restore --force --json", tmp_path / "foreign")["home"] == str(default)
+
+
+def test_a_restore_warns_that_withdrawn_access_is_back(tmp_path: Path) -> None:
+    home = tmp_path / "a"
+    create_home(home)
     (home / "users.json").write_text("{}")
     run(home, "backup", tmp_path / "backup")
     done = meshd("restore", str(tmp_path / "backup"), home=tmp_path / "new")
