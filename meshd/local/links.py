@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property, partial, reduce
+from itertools import compress
 from typing import Any, Literal
 
 import msgspec
@@ -125,14 +126,18 @@ class LocalLinks:
         return [pair for pair in pairs if pair not in usable]
 
     def reopen(self, names: Collection[str]) -> None:
-        """Redial the cables of some members without backoff, unless a user disconnected them."""
+        """Redial the cables of some members without backoff.
+
+        A cable stays closed if a user has disconnected it, or has revoked one of its ends.
+        """
         ids = self.ids()
         wanted = set()
         for daemon in self._running():
             down = daemon.client.get("/v1/status").get("links_down", [])  # 0.6.0 lacks the key.
             wanted |= {(daemon.name, row["node"]) for row in down + daemon.client.get("/v1/peers")}
         usable = self._usable(self._pairs_at(names))
-        self._connect([(a, b) for a, b in usable if wanted & {(a, ids[b]), (b, ids[a])}])
+        pairs = [(a, b) for a, b in usable if wanted & {(a, ids[b]), (b, ids[a])}]
+        self._connect(pairs, skips_revoked=True)
 
     def _pairs_at(self, names: Collection[str]) -> list[NodePair]:
         return [cable.between for cable in self._cables if set(cable.between) & set(names)]
@@ -146,24 +151,28 @@ class LocalLinks:
             (a, b) for a, b in pairs if {a, b} <= running and not state.is_cut((ids[a], ids[b]))
         ]
 
-    def _connect(self, pairs: Sequence[NodePair]) -> None:
+    def _connect(self, pairs: Sequence[NodePair], *, skips_revoked: bool = False) -> None:
         """Link pairs of members, and wait until those that are now joined know each other."""
         with ThreadPoolExecutor(DIALS_AT_ONCE) as pool:
-            list(pool.map(self._dial, pairs))
+            is_linked = list(pool.map(partial(self._dial, skips_revoked=skips_revoked), pairs))
         ids = self.ids()
-        for group in connected_groups(self._daemons, pairs):
+        for group in connected_groups(self._daemons, compress(pairs, is_linked)):
             for name in group if len(group) > 1 else ():
                 others = {other: ids[other] for other in group}
                 settle(partial(_missing_news, self._daemons[name], others))
 
-    def _dial(self, pair: NodePair) -> None:
+    def _dial(self, pair: NodePair, *, skips_revoked: bool) -> bool:
+        """Link two members, and return False if the link is skipped because one is revoked."""
         dialler = self._daemons[pair[0]].client
         address = self.identities[pair[1]]["addresses"][0]
         for _ in range(DIAL_ATTEMPTS):
             try:
                 dialler.post("/v1/connect", address=address)
-                return
+                return True
             except MeshError as error:
+                remote_code = error.message.partition(":")[0]  # That of a refusal by the peer.
+                if skips_revoked and "certificate-revoked" in (error.code, remote_code):
+                    return False
                 failure = error
         message = f"cannot link {pair[0]} to {pair[1]}: {failure.message}"
         raise MeshError(failure.code, f"{message}; retry with: meshd local up")
