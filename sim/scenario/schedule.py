@@ -9,6 +9,7 @@ from random import Random
 from typing import get_args
 
 import msgspec
+import numpy as np
 from msgspec import UNSET
 
 from meshd.orbits.sky import Sky, parse_duration
@@ -39,7 +40,7 @@ from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
 from sim.scenario.lattice_plan import ALL_WHOLE
-from sim.scenario.node_selection import as_names, link_ends, select_nodes
+from sim.scenario.node_selection import affected_nodes, as_names, link_ends, select_nodes
 from sim.scenario.regions import radius_of, satellites_over, with_region
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
@@ -117,7 +118,7 @@ def steps_of(
 
     Args:
         where: The key path of the entry, or "" for a script's action.
-        warn: Is told if the action finds no link, or if it selects no node and has no steps.
+        warn: Is told if a fault of links has no effect, or if the action selects no node.
         rng: Draws the arrivals of jobs. By default it depends on the seed and on `where`.
 
     Raises:
@@ -148,15 +149,40 @@ def steps_of(
     elif getattr(action, "nodes", None) == ():
         warn(f"{what} does nothing, because its list of nodes is empty")
         return []
-    if ends := _absent_link(action, topology, scenario.end):
-        warn(f"{what} finds no cable or contact between {' and '.join(ends)}")
+    if isinstance(action, Cut | Disturb) and (lack := _lack_of_effect(action, scenario, topology)):
+        warn(f"{what} {lack}")
     return _with_warning_and_end(action, at, scenario, where)
 
 
-def _absent_link(action: Action, topology: Topology, end: Instant) -> tuple[str, ...]:
-    """Return the ends of a fault's link if nothing joins them before `end`, and otherwise ()."""
-    ends = link_ends(action) if isinstance(action, Cut | Disturb) else ()
-    return ends if ends and not topology.may_link(ends[0], ends[1], end) else ()
+def _lack_of_effect(action: Cut | Disturb, scenario: Scenario, topology: Topology) -> str:
+    """Say why a fault of links cannot do what it asks for, or return "" if it may."""
+    ends = link_ends(action)
+    if ends and not topology.may_link(ends[0], ends[1], scenario.end):
+        return f"finds no cable or contact between {' and '.join(ends)}"
+    if isinstance(action, Disturb) and action.rate_bps:
+        fastest_bps = _fastest_link_bps(action, scenario, topology)
+        if 0 < fastest_bps <= action.rate_bps:
+            reason = f"it only lowers a rate, and the fastest link has {fastest_bps:,.0f} b/s"
+            return f"limits nothing with its rate_bps, because {reason}"
+    return ""
+
+
+def _fastest_link_bps(action: Disturb, scenario: Scenario, topology: Topology) -> float:
+    """Return the highest data rate among a fault's links, or 0 if it is not known in advance."""
+    if topology.is_lazy or scenario.link.access or scenario.traces:
+        return 0.0
+    names = affected_nodes(action)
+    ends_min = 2 if action.between else 1
+    rates_bps = [
+        max(both_ways)
+        for (a, b), both_ways in topology.cable_rates_bps.items()
+        if (a in names) + (b in names) >= ends_min
+    ]
+    if (plan := topology.plan) is not None:
+        sites = [plan.index_of(name) for name in names]
+        rows = np.isin([plan.a, plan.b], sites).sum(axis=0) >= ends_min
+        rates_bps.append(float(np.maximum(plan.rate_bps, plan.back_bps)[rows].max(initial=0)))
+    return max(rates_bps, default=0.0)
 
 
 def _with_warning_and_end(

@@ -250,3 +250,19 @@ def test_a_cut_between_nodes_without_a_link_gets_a_warning(tmp_path: Path, kind:
     keys = LINE | {"cables": []} | {kind: LINE["cables"]}
     outcome = run(tmp_path, 'await mesh.cut("b", "a")\nawait mesh.cut("a", "c")', **keys)
     assert outcome.warnings == ("script.py:5: `cut` finds no cable or contact between a and c",)
+
+
+@pytest.mark.parametrize("kind", ["cables", "contacts"])
+def test_a_rate_that_limits_no_link_gets_a_warning(tmp_path: Path, kind: str):
+    links = [
+        {"between": ["a", "b"], "rate_bps": 2e6},
+        {"between": ["b", "c"], "rate_bps": 2e6, "back_rate_bps": 8e6},
+    ]
+    targets = ['between=["b", "a"]', 'nodes="a"', 'between=["b", "c"]', 'nodes="b"']
+    script = "\n".join(f'await mesh.do("disturb", {each}, rate_bps=4e6)' for each in targets)
+    outcome = run(tmp_path, script, **LINE | {"cables": []} | {kind: links})
+    assert outcome.warnings == tuple(
+        f"script.py:{line}: `disturb` limits nothing with its rate_bps, because it only lowers a "
+        "rate, and the fastest link has 2,000,000 b/s"
+        for line in (4, 5)
+    )
