@@ -19,7 +19,7 @@ import typer
 from meshd.base.distribution import RUNTIME_PACKAGES, has_runtime
 from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
-from meshd.cli.problems import DOWN_ADVICE, describe_down_links, describe_group
+from meshd.cli.problems import describe_down_links, describe_group
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
 from meshd.host.adapters.craft_files import read_craft
@@ -331,9 +331,9 @@ def _links(status: dict[str, Any]) -> Iterator[Finding]:
             continue  # Already reported among the daemon's problems.
         found = f"{refusal['name']} refuses this node ({refusal['code']}): {refusal['message']}"
         yield Finding("links", "failed", found, "ask its operator what it requires")
-    down = describe_down_links(status)
-    for found in down:
-        yield Finding("links", "warning", found, DOWN_ADVICE)
+    down = list(describe_down_links(status))
+    for found, advice in down:
+        yield Finding("links", "warning", found, advice)
     missing = status["links_missing"]
     if missing:
         advice = "meshd links shows the plan, and meshd events -f shows why dials fail"

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from meshd.cli.output import format_duration
 
-DOWN_ADVICE = "check that node and the network, or give the link up with: meshd disconnect NODE"
+_DOWN_ADVICE = "check that node and the network, or give the link up with: meshd disconnect NODE"
 """Advice shown for a standing link that is down."""
+
+_CUT_ADVICE = "end the injected fault that cuts it"
+"""Advice shown for a link that is cut on purpose. The fault's own warning says how to end it."""
 
 _DAY_S = 86_400
 """Number of seconds in a day."""
@@ -29,13 +33,12 @@ def describe_group(group: dict[str, Any]) -> str:
     return f"{group['nodes']:,} nodes ({', '.join(group['names'])}{more}), such as {text}"
 
 
-def describe_down_links(status: dict[str, Any]) -> list[str]:
-    """Describe each standing link that is down according to a `DaemonStatus`, in one line."""
-    return [
-        f"the link to {link['name']} has been down since {link['since']}: "
-        f"{link['message']} [{link['code']}]"
-        for link in status.get("links_down", ())  # Releases up to 0.6.0 do not report them.
-    ]
+def describe_down_links(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield a description and advice for each standing link that is down in a `DaemonStatus`."""
+    for link in status.get("links_down", ()):  # Releases up to 0.6.0 do not report them.
+        cause = f"{link['message']} [{link['code']}]"
+        advice = _CUT_ADVICE if link["cut"] else _DOWN_ADVICE
+        yield f"the link to {link['name']} has been down since {link['since']}: {cause}", advice
 
 
 def format_age(age_s: float) -> str:

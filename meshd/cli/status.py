@@ -25,7 +25,7 @@ from meshd.cli.output import (
     print_records,
     print_result,
 )
-from meshd.cli.problems import DOWN_ADVICE, describe_down_links, describe_group, format_age
+from meshd.cli.problems import describe_down_links, describe_group, format_age
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
 from meshd.client.links import events_path
@@ -106,8 +106,8 @@ def _restored(answer: dict[str, Any]) -> list[tuple[str, str]]:
 def _print_problems(answer: dict[str, Any]) -> None:
     for line in answer["warnings"]:
         print_warning(line)
-    for line in describe_down_links(answer):
-        print_warning(f"{line}; {DOWN_ADVICE}")
+    for line, advice in describe_down_links(answer):
+        print_warning(f"{line}; {advice}")
     for problem in answer.get("problems", ()):  # Release 0.1.0 does not report problems.
         print_warning(f"{problem['message']}; {problem['advice']}")
     for group in answer.get("node_problems", ()):  # Releases up to 0.4.0 know only their own.
@@ -302,7 +302,7 @@ def peers(home: Home = None, json: Json = False) -> None:
     empty = "no links are up; join another node with: meshd connect ADDRESS"
     print_records(rows, columns, empty, spare=("WAY", "RECEIVED"))
     answer = client.get("/v1/status")
-    for line in describe_down_links(answer):
+    for line, _ in describe_down_links(answer):
         print_warning(line)
     for refusal in answer["refused_by"]:
         print_status(f"refused by {refusal['name']} ({refusal['code']}): {refusal['message']}")

@@ -8,9 +8,11 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 import trio
 
+from meshd.cli.problems import describe_down_links
 from meshd.daemon.access.decision import Principal, current_principal
 from meshd.daemon.api.schema import ConnectRequest, PingRequest
 from meshd.daemon.api.schema.faults import FaultRequest
@@ -122,6 +124,21 @@ async def test_a_cut_is_shown_outlives_a_restart_and_ends_at_the_other_end(tmp_p
         await until(lambda: a.node.neighbours.ready_link(b.context.me) is not None)
         assert a.api.events.counts["fault-ended"] == 1
         assert (await a.api.faults.list_faults()).faults == []
+
+
+@pytest.mark.long
+async def test_no_disconnect_is_advised_for_a_link_that_is_cut(tmp_path: Path) -> None:
+    async with local_pair(tmp_path) as (group, a, _):
+
+        def advice() -> str:
+            ((_, text),) = describe_down_links(msgspec.to_builtins(a.api.nodes.status()))
+            return text
+
+        await group.kill("b")
+        await until(lambda: bool(a.api.nodes.status().links_down))
+        assert "meshd disconnect" in advice()
+        await a.api.faults.set_fault(FaultRequest(["a"]))
+        assert advice() == "end the injected fault that cuts it"
 
 
 @pytest.mark.long

@@ -246,7 +246,10 @@ class NodesApi:
             if is_wanted and not self._node.router.outages.forbids_link(node, now):
                 closure = "the peer stopped answering" if code == "silent" else "it was closed"
                 name = self._names.name_of(node)
-                links.append(DownLink(node, name, format_time(since), code, message or closure))
+                cut = self._context.laboratory.state.is_cut((self._context.me, node))
+                links.append(
+                    DownLink(node, name, format_time(since), code, message or closure, cut)
+                )
         return sorted(links, key=lambda link: (link.name, link.node))
 
     def _awaits_call(self, node: NodeId) -> bool:

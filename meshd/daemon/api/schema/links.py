@@ -66,6 +66,8 @@ class DownLink(msgspec.Struct):
     """Code of the latest failure, such as `silent` or `dial-refused`."""
     message: str
     """Human-readable description of that failure."""
+    cut: bool
+    """Whether a fault that `/v1/faults` lists keeps the link down."""
 
 
 class PowerReserve(msgspec.Struct):
