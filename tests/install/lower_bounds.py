@@ -6,7 +6,6 @@ package index. Arguments replace the tests that it runs by default.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import subprocess
@@ -29,7 +28,7 @@ EXTRAS = {name: each for name, each in PROJECT["optional-dependencies"].items() 
 SMOKE_TESTS = {
     "tests/apps/executor/test_encoding.py": "cloudpickle",
     "tests/apps/serving/test_decoder_stages.py": "jinja2 onnx onnxruntime tokenizers",
-    "tests/apps/serving/test_model_endings.py": "anyio cryptography libp2p multiaddr trio",
+    "tests/apps/serving/test_model_endings.py": "anyio libp2p multiaddr",
     "tests/apps/serving/test_model_folders.py": "huggingface-hub ml-dtypes safetensors",
     "tests/apps/serving/test_tools_and_schemas.py": "llguidance",
     "tests/cli/test_cli_maintenance.py": "h11 psutil tomlkit typer",
@@ -38,6 +37,7 @@ SMOKE_TESTS = {
     ),
     "tests/daemon/api/test_auth.py": "biscuit-python",
     "tests/daemon/api/test_control.py": "msgspec starlette",
+    "tests/host/adapters/test_packet_cipher.py": "cryptography",
     "tests/host/dependencies/test_environments.py": "packaging uv",
     "tests/host/jobfiles/test_inputs_and_files.py": "protobuf",
     "tests/host/workers/test_wasm.py": "wasmtime",
@@ -51,10 +51,20 @@ SMOKE_TESTS = {
         "scipy"
     ),
     "tests/routing/test_snapshot.py::test_against_networkx": "networkx numba",
+    "tests/sim/drivers/test_clocks.py": "trio",
     "tests/sim/report/test_sweep.py::test_a_dask_cluster_gives_the_same_table": "distributed",
     "tests/sim/report/test_trace_file.py::test_the_file_is_what_was_hashed": "backports-zstd",
 }
 """The tests that run, each with the dependencies that it was chosen to exercise."""
+
+REPRODUCTIONS = (
+    "tests/experiments/test_released_experiments.py"
+    "::test_a_script_of_a_release_takes_the_same_way[0.6.0-leader-lost]",
+    "tests/host/adapters/test_packet_auth.py",
+    "tests/released/test_recordings.py"
+    "::test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision",
+)
+"""Further tests, which show that traces, keys and recordings do not depend on the versions."""
 
 TOOLS = ("hypothesis", "jsonschema", "openai", "pytest", "pytest-trio", "pytest-xdist")
 """The developers' packages that the smoke tests import. They keep their locked versions."""
@@ -70,35 +80,29 @@ def lower_bounds() -> dict[str, Version | None]:
     return bounds
 
 
-def install(environment: Path) -> dict[str, Version]:
-    """Create an environment with the oldest dependencies, and return the versions in it."""
+def install(environment: Path) -> None:
+    """Create an environment with exactly the lower bounds. uv explains any conflict among them."""
+    # With `--resolution lowest-direct`, the latest pyOpenSSL would bring the latest cryptography.
+    oldest = [f"{name}=={bound}" for name, bound in lower_bounds().items()]
     lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
     locked = dict(re.findall(r"^([\w-]+)==(\S+)", lock, re.MULTILINE))
     tools = [f"{name}=={locked[name]}" for name in TOOLS]
     project = f".[{','.join(EXTRAS)}]"
     python = ("--python", str(environment / "bin/python"))
     _uv("venv", "--python", sys.executable, str(environment))
-    _uv("pip", "install", *python, "--resolution", "lowest-direct", "--editable", project, *tools)
-    packages = json.loads(_uv("pip", "list", *python, "--format", "json"))
-    return {package["name"]: Version(package["version"]) for package in packages}
+    _uv("pip", "install", *python, "--editable", project, *oldest, *tools)
 
 
-def _uv(*arguments: str) -> bytes:
+def _uv(*arguments: str) -> None:
     variables = {"UV_SYSTEM_CERTS": "1", **os.environ}
-    return subprocess.check_output([find_uv_bin(), *arguments], cwd=ROOT, env=variables)
+    subprocess.check_call([find_uv_bin(), *arguments], cwd=ROOT, env=variables)
 
 
 def main(tests: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="meshd-oldest-") as folder:
-        installed = install(Path(folder))
-        untried = [
-            f"{name}: the lower bound is {bound}, but the oldest that installs is {installed[name]}"
-            for name, bound in lower_bounds().items()
-            if installed[name] != bound
-        ]
-        if untried:
-            sys.exit("\n".join([*untried, "Raise these bounds in pyproject.toml."]))
-        command = [f"{folder}/bin/python", "-m", "pytest", "-rfEs", *(tests or SMOKE_TESTS)]
+        install(Path(folder))
+        tests = tests or [*SMOKE_TESTS, *REPRODUCTIONS]
+        command = [f"{folder}/bin/python", "-m", "pytest", "-rfEs", *tests]
         return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 

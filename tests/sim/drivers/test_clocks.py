@@ -15,6 +15,7 @@ import trio._core._run as trio_run
 import trio._threads as trio_threads
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from packaging.specifiers import SpecifierSet
 from trio.testing import wait_all_tasks_blocked
 
 from protocols.errors import InputError
@@ -323,4 +324,5 @@ def test_ties_are_broken_by_seed_and_instant_alone() -> None:
 def test_trio_still_has_the_switches_that_are_set() -> None:
     assert trio_run._ALLOW_DETERMINISTIC_SCHEDULING in (True, False)
     assert callable(partial(trio_run._r.seed, 1))
-    assert trio.__version__ == "0.35.0", "read unrolled_run() of the new trio, then pin it here"
+    advice = "read unrolled_run() of the new trio, then allow it here"
+    assert trio.__version__ in SpecifierSet(">=0.32.0,<0.36"), advice
