@@ -9,6 +9,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import combinations
 from pathlib import Path
 
 import trio
@@ -16,10 +17,13 @@ import trio
 from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
 from meshd.client import Job, Mesh
+from meshd.client.local_mesh import local_folder, node_homes
 from meshd.examples import DIGITS
+from meshd.host.adapters.laboratory_folder import LABORATORY
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
 from sim.scenario.files import EXPERIMENTS
+from tests.cli.ledger_program import LEDGER
 from tests.docs.blocks import BLOCKS
 from tests.released.refusals import record_refusals
 from tests.released.surface import surface
@@ -55,6 +59,8 @@ def write(folder: Path) -> None:
     (folder / "refusals.rec").write_bytes(record_refusals(installed_version()))
     write_home(folder / "home")
     write_pipeline_home(folder / "pipeline-home")
+    write_closed_home(folder / "closed-home")
+    write_local_mesh(folder / "local-mesh")
     write_own_algorithms(folder / "own-algorithms")
     (folder / "experiments").mkdir()
     for script in EXPERIMENTS.glob("[a-z]*.py"):
@@ -99,6 +105,58 @@ def write_pipeline_home(target: Path) -> None:
         mesh.run(Job(command=["tr", "a-z", "A-Z"], outputs_of="cut"), "shout")
 
 
+def write_closed_home(target: Path) -> None:
+    """Write a home that knows of a revoked certificate.
+
+    Its operator's folder, `acme`, and a `backup` from before the revocation are put inside it.
+    """
+    with tempfile.TemporaryDirectory() as scratch:
+        home, lost, acme, backup = (Path(scratch, x) for x in ("home", "lost", "acme", "backup"))
+        nodes = {each: command("id", home=each).split()[0] for each in (home, lost)}
+        command("operator", "init", str(acme), home=home)
+        for each, node in nodes.items():
+            certificate = ("--lifetime", "3650d", "--out", str(each / "node.cert"))
+            command("operator", "sign", node, "--operator", str(acme), *certificate, home=home)
+        command("up", "--name", "frozen", "--trust", f"{acme}/operator.toml", "--detach", home=home)
+        try:
+            command("config", "unset", "trust", home=home)  # That path is temporary.
+            command("backup", str(backup), home=home)
+            command("operator", "revoke", nodes[lost], "--operator", str(acme), home=home)
+        finally:
+            command("down", home=home)
+        freeze(home, target)
+        for folder in (acme, backup):
+            shutil.copytree(folder, target / folder.name)
+
+
+def write_local_mesh(target: Path) -> None:
+    """Write a stopped local mesh with a slowed link and a service with guardians.
+
+    Its links are disconnected, so that a copy does not dial ports that others may have by then.
+    """
+    with tempfile.TemporaryDirectory() as scratch:
+        home = Path(scratch)
+        command("local", "up", "3", "--topology", "ring", home=home)
+        try:
+            options = ("--region", "everywhere", "--guardians", "3", "--interval", "10m")
+            command("service", "run", "ledger", *options, "--", *LEDGER, home=home)
+            command("service", "ask", "ledger", "before", "--id", "first", home=home)
+            command("local", "slow", "node-1", "node-2", "--delay", "5ms", home=home)
+            for earlier, later in combinations(node_homes(local_folder(home)), 2):
+                command("disconnect", earlier.name, home=later)
+            for node in node_homes(local_folder(home)):
+                command("down", home=node)
+                (node / LABORATORY).unlink()  # The next start makes this symbolic link again.
+            freeze(local_folder(home), target)
+        finally:
+            command("local", "down", home=home)
+
+
+def freeze(folder: Path, target: Path) -> None:
+    """Copy the lasting files of stopped daemons to `target`."""
+    shutil.copytree(folder, target, ignore=shutil.ignore_patterns(*TRANSIENT))
+
+
 @contextmanager
 def daemon_frozen_into(target: Path) -> Iterator[Path]:
     """Yield the home of a running daemon, then stop the daemon and copy its home to `target`."""
@@ -109,7 +167,7 @@ def daemon_frozen_into(target: Path) -> Iterator[Path]:
             yield home
         finally:
             command("down", home=home)
-        shutil.copytree(home, target, ignore=shutil.ignore_patterns(*TRANSIENT))
+        freeze(home, target)
 
 
 def write_own_algorithms(target: Path) -> None:
@@ -123,10 +181,11 @@ def write_own_algorithms(target: Path) -> None:
     meshsim(["run", "mine.toml", "--out", "run"], standalone_mode=False)
 
 
-def command(*words: str, home: Path) -> None:
-    """Run a command of the release in a process of its own."""
-    line = [sys.executable, "-m", "meshd.cli", *words, "--home", str(home)]
-    subprocess.run(line, cwd=HERE.parents[1], check=True)
+def command(*words: str, home: Path) -> str:
+    """Run a command of the release in a process of its own, and return its output."""
+    line = [sys.executable, "-m", "meshd.cli", *words]
+    environment = os.environ | {"MESHD_HOME": str(home)}
+    return subprocess.check_output(line, cwd=HERE.parents[1], env=environment, text=True)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
@@ -22,21 +23,31 @@ from protocols.features import NODE_FEATURES, V4
 from sim.cli import app as meshsim
 from sim.report.run_folder import read_run
 from sim.world import World
+from tests.cli.conftest import WITHIN_S, up
 from tests.cli.conftest import meshd as command
-from tests.cli.conftest import up
 from tests.released.__main__ import OWN_TOPOLOGY
 from tests.released.python_names import frozen_names
 from tests.released.surface import surface
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.txt"))
 
-HOMES = sorted(Path(__file__).parent.glob("*/home"))
-OWN_ALGORITHMS = sorted(Path(__file__).parent.glob("*/own-algorithms"))
-
 BEFORE_V4 = {"0.1.0", "0.2.0", "0.3.0"}
 """The releases without end-to-end encryption, published files and standing jobs."""
 
 cli = CliRunner()
+
+
+def stored(name: str) -> list[Any]:
+    """Return the folder of this name in each release that has one, as test parameters."""
+    return [pytest.param(each / name, id=each.name) for each in RELEASES if (each / name).exists()]
+
+
+def thaw(frozen: Path, target: Path) -> Path:
+    """Copy a frozen folder and make its keys private, since git does not keep that mode."""
+    shutil.copytree(frozen, target)
+    for key in target.rglob("*.key"):
+        key.chmod(0o600)
+    return target
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -112,7 +123,7 @@ def test_a_continued_sweep_repeats_the_runs_of_another_release(release: Path, tm
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.parametrize("frozen", OWN_ALGORITHMS, ids=lambda path: path.parent.name)
+@pytest.mark.parametrize("frozen", stored("own-algorithms"))
 def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(frozen, tmp_path / "own"))
     assert cli.invoke(meshd, [*OWN_TOPOLOGY, "--save", "today.plan"]).exit_code == 0
@@ -133,10 +144,9 @@ def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("frozen", HOMES, ids=lambda path: path.parent.name)
+@pytest.mark.parametrize("frozen", stored("home"))
 def test_a_home_keeps_all_that_its_daemon_stored(frozen: Path, tmp_path: Path):
-    home = shutil.copytree(frozen, tmp_path / "home")
-    (home / "identity.key").chmod(0o600)  # git does not keep this mode
+    home = thaw(frozen, tmp_path / "home")
     up(home)
     try:
         mesh = Mesh(home)
@@ -154,14 +164,9 @@ def test_a_home_keeps_all_that_its_daemon_stored(frozen: Path, tmp_path: Path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "frozen",
-    sorted(Path(__file__).parent.glob("*/pipeline-home")),
-    ids=lambda path: path.parent.name,
-)
+@pytest.mark.parametrize("frozen", stored("pipeline-home"))
 def test_a_stored_pipeline_can_be_followed_and_reused(frozen: Path, tmp_path: Path):
-    home = shutil.copytree(frozen, tmp_path / "home")
-    (home / "identity.key").chmod(0o600)
+    home = thaw(frozen, tmp_path / "home")
     up(home)
     try:
         mesh = Mesh(home)
@@ -170,6 +175,40 @@ def test_a_stored_pipeline_can_be_followed_and_reused(frozen: Path, tmp_path: Pa
         assert mesh.job("again")["reused"] == 2
     finally:
         command("down", home=home)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("frozen", stored("closed-home"))
+def test_a_stored_revocation_outlasts_the_restore_of_a_stored_backup(frozen: Path, tmp_path: Path):
+    home = thaw(frozen, tmp_path / "home")
+    backup, operator = ((home / name).rename(tmp_path / name) for name in ("backup", "acme"))
+    restored = command("restore", str(backup), "--force", home=home)
+    assert restored.code == 0, restored
+    node = up(home, "--trust", str(operator / "operator.toml"))["id"]
+    try:
+        (serials,) = Mesh(home).status()["trust"]["revoked"].values()
+        assert len(serials) == 1
+        renewed = command("operator", "renew", node, "--operator", str(operator), home=home)
+        assert renewed.code == 0, renewed
+    finally:
+        command("down", home=home)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("frozen", stored("local-mesh"))
+def test_a_stored_local_mesh_keeps_its_fault_and_its_service(frozen: Path, tmp_path: Path):
+    folder = thaw(frozen, tmp_path / "local-mesh")
+    try:
+        started = command("local", "up", home=tmp_path)
+        assert started.code == 0, started
+        assert "slowed (delay 5ms)" in command("local", "ls", home=tmp_path).out
+        mesh = Mesh(folder / "node-3")
+        mesh.ask_service("ledger", "before", id="first", wait_s=WITHIN_S)
+        assert mesh.ask_service("ledger", "after", wait_s=WITHIN_S)["text"] == "before\nafter\n"
+    finally:
+        command("local", "down", home=tmp_path)
 
 
 def check_holds(home: Path, frozen: Path, upload: str) -> None:
