@@ -16,16 +16,30 @@ from meshd.base.distribution import installed_version
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.client.standing import standing_path
-from tests.cli.conftest import meshd
+from tests.cli.conftest import WITHIN_S, meshd
+from tests.cli.ledger_program import LEDGER
 from tests.patience import HUNG_S, until
-from tests.released.mixed_mesh import RELEASES, ROOT, released_tree
+from tests.released.mixed_mesh import LATEST, NO_TELEMETRY, RELEASES, ROOT, released_tree
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
-*_, LATEST = RELEASES
-
 SHARDS = 4
 """Number of shards in each job. It exceeds the number of nodes, so some shards are queued."""
+
+RECENT_JOBS = 4
+"""Number of ended jobs that an upgraded daemon keeps in memory here, instead of a thousand."""
+
+EARLY_ARCHIVING = f"""
+import contextlib, sys
+if "up" in sys.orig_argv:
+    with contextlib.suppress(ImportError):  # Release 0.6.0 has no archive.
+        from meshd.scheduler.jobs import archive
+        archive.RECENT_JOBS_MAX = {RECENT_JOBS}
+"""
+"""The part of the daemons' `sitecustomize.py` that applies `RECENT_JOBS`."""
+
+OLD_JOBS = [f"old-{number}" for number in range(2 * RECENT_JOBS)]
+"""The ids of jobs that end between the upgrade and the rollback. The first ones are archived."""
 
 
 class Machine:
@@ -40,11 +54,12 @@ class Machine:
         self.installation.unlink(missing_ok=True)
         self.installation.symlink_to(tree)
 
-    def run(self, *words: str) -> Any:
+    def run(self, *words: str, program: tuple[str, ...] = ()) -> Any:
         """Run a command of the installed release, which must succeed, and return its JSON."""
+        options = ("--json", "--home", self.home)
         done = subprocess.run(
-            [sys.executable, "-P", "-m", "meshd.cli", *words, "--json", "--home", self.home],
-            env=os.environ | {"PYTHONPATH": str(self.installation)},
+            [sys.executable, "-P", "-m", "meshd.cli", *words, *options, *program],
+            env=os.environ | {"PYTHONPATH": f"{self.home.parent / 'site'}:{self.installation}"},
             cwd=self.home.parent,
             capture_output=True,
             timeout=HUNG_S,
@@ -62,14 +77,28 @@ class Machine:
         spec = {"name": job, "kind": "command", "shards": shards, "sink": sink.name}
         Client(self.home).post("/v1/jobs", spec=spec | {"deadline_s": 3_600}, id=job)
 
+    def start_ledger(self, name: str, *options: str) -> None:
+        """Start a ledger service whose region is the whole Earth."""
+        place = ("--region", "London", "--radius-km", "20040", "--interval", "10m")
+        self.run("service", "run", name, *place, *options, program=("--", *LEDGER))
+
+    def append(self, ledger: str, entry: str) -> list[str]:
+        """Add an entry to a ledger service, and return all of its entries."""
+        return Mesh(self.home).ask_service(ledger, entry, wait_s=WITHIN_S)["text"].split()
+
 
 @pytest.fixture
 def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     machines = [Machine(tmp_path, name) for name in "abc"]
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/sitecustomize.py").write_text(NO_TELEMETRY + EARLY_ARCHIVING)
     try:
-        for machine in machines:
+        for number, machine in enumerate(machines, 1):
             machine.install(released_tree(LATEST))
-            machine.run("up", "--detach", "--name", machine.name, "--allow-command", "--slots=2")
+            # A service of release 0.6.0 runs only on satellites.
+            site = ("--constellation", "iridium", "--satellite", f"iridium-1-{number}")
+            work = ("--allow-command", "--slots=2")
+            machine.run("up", "--detach", "--name", machine.name, *site, *work)
         for number, machine in enumerate(machines):
             address = Mesh(machines[number - 1].home).status()["addresses"][0]
             Client(machine.home).post("/v1/connect", address=address)
@@ -86,7 +115,7 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
 
     One job cannot end before the last machine has moved. Each machine also accepts a short job
     just before its daemon stops, when every machine publishes a file for the standing job. The
-    second machine uses `meshd restart`.
+    second machine uses `meshd restart`. After each move, the service `plain` gets an entry.
     """
     gate = machines[0].home.parent / label
     sinks = {f"{label}-long": machines[2]}
@@ -107,6 +136,7 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
         machine.await_others()
         machine.run("doctor")
         assert Mesh(machine.home).status()["version"] == version
+        machines[0].append("plain", job)
     gate.touch()
     return sinks
 
@@ -119,21 +149,61 @@ def check_standing_results(home: Path, files: list[bytes]) -> None:
     assert sorted(client.blob(row["cid"]) for row in client.get(path)["results"]) == sorted(files)
 
 
-def test_jobs_in_flight_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]) -> None:
-    sinks: dict[str, Machine] = {}
+def check_work(origin: Machine, sinks: dict[str, Machine]) -> None:
+    """Check the results of the jobs and the standing job, and the state of the service."""
+    for job, sink in sinks.items():
+        expected = "".join(f"{job} {n}\n" for n in range(SHARDS))
+        words = ("job", "result", job)
+        until(lambda w=words, s=sink, e=expected: meshd(*w, home=s.home).out == e, 120)
+    moves = [job for job in sinks if "long" not in job]
+    files = [f"{job} {name}".encode() for job in moves for name in "abc"]
+    check_standing_results(origin.home, files)
+    assert origin.append("plain", " ") == ["first", *moves]
+
+
+def archive_jobs(machine: Machine) -> None:
+    """Run `OLD_JOBS`. That the first has lost its log shows that it is archived."""
+    mesh = Mesh(machine.home)
+    for job in OLD_JOBS:
+        mesh.run(Job(command=["sh", "-c", f"echo {job}; echo log >&2"]), job)
+        until(lambda job=job: list(mesh.logs(job)), WITHIN_S)
+    assert list(mesh.logs(OLD_JOBS[0])) == []
+
+
+def check_old_jobs(machine: Machine) -> None:
+    for job in OLD_JOBS:
+        assert Mesh(machine.home).job(job)["status"] == "completed"
+        assert meshd("job", "result", job, home=machine.home).out == f"{job}\n"
+
+
+def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]):
+    a, b, c = machines
     copy = Job(command=["sh", "-c", "sleep 1; cat"])
-    Mesh(machines[0].home).start_standing("copy", copy, "raw/*", list("abc"))
-    for tree, version, label in (
-        (ROOT, installed_version(), "upgrade"),
-        (released_tree(LATEST), RELEASES[LATEST].reported, "rollback"),
-    ):
-        sinks |= roll(machines, tree, version, label)
-        for job, sink in sinks.items():
-            expected = "".join(f"{job} {n}\n" for n in range(SHARDS))
-            words = ("job", "result", job)
-            until(lambda w=words, s=sink, e=expected: meshd(*w, home=s.home).out == e, 120)
-        files = [f"{job} {name}".encode() for job in sinks if "long" not in job for name in "abc"]
-        check_standing_results(machines[0].home, files)
+    Mesh(a.home).start_standing("copy", copy, "raw/*", list("abc"))
+    a.start_ledger("plain")
+    a.append("plain", "first")
+    sinks = roll(machines, ROOT, installed_version(), "upgrade")
+    check_work(a, sinks)
+
+    archive_jobs(a)
+    # The guide says to stop services with guardians. This user overlooks one.
+    for name in ("stopped", "overlooked"):
+        a.start_ledger(name, "--guardians", "3")
+        assert b.append(name, "before") == ["before"]
+    c.run("service", "stop", "stopped")
+    sinks |= roll(machines, released_tree(LATEST), RELEASES[LATEST].reported, "rollback")
+    check_work(a, sinks)
+    check_old_jobs(a)
+    for machine in machines:
+        assert "unknown-service" in meshd("service", "show", "overlooked", home=machine.home).err
+
+    for machine in machines:
+        machine.install(ROOT)
+        machine.run("restart")
+        machine.await_others()
+    assert c.append("overlooked", "after") == ["before", "after"]
+    assert Mesh(a.home).service("stopped")["status"] == "stopped"
+    check_old_jobs(a)
     for machine in machines:
         log = (machine.home / "daemon.log").read_text(encoding="utf-8")
         assert [word for word in ("Traceback", "row-set-aside", "bad-") if word in log] == []
