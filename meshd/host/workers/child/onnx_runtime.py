@@ -5,10 +5,10 @@ from __future__ import annotations
 from meshd.base.distribution import has_runtime, missing_runtime
 from meshd.base.telemetry import disable_telemetry
 
+disable_telemetry()
+
 if not has_runtime("onnx"):
     raise missing_runtime("onnx")
-
-disable_telemetry()
 
 import onnxruntime  # noqa: E402 - it reads the opt-out variable as it loads
 from onnxruntime.capi import onnxruntime_pybind11_state as bindings  # noqa: E402
