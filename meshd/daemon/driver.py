@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 import traceback
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -68,6 +68,7 @@ from meshd.core.storage import DAMAGED
 from meshd.daemon.accounting import Accounting, current_submitter
 from meshd.daemon.delayed_acks import DelayedAcks
 from meshd.host.adapters.threads import run_in_thread
+from meshd.network.blobs.blobs import reported_blobs
 from meshd.network.blobs.disk_effects import (
     DISK_EFFECTS,
     DiskEffect,
@@ -215,6 +216,7 @@ class Driver:
         self._posted = self._taken = 0
         """Numbers of events added to the inbox (`_posted`) and removed from it (`_taken`)."""
         self._inbox_frames = self._inbox_bytes = 0
+        self._inbox_blobs: Counter[Cid] = Counter()
         self._room = trio.lowlevel.ParkingLot()
         self._wakeup = trio.lowlevel.ParkingLot()
         self._acks = DelayedAcks(ack_delay_ns)
@@ -267,6 +269,9 @@ class Driver:
         if isinstance(event, FrameReceived):
             self._inbox_frames += 1
             self._inbox_bytes += len(event.frame)
+        else:
+            for cid in reported_blobs([event]):
+                self._inbox_blobs[cid] += 1
         self._inbox.append(event)
         if self._wakeup:
             self._wakeup.unpark()
@@ -467,6 +472,11 @@ class Driver:
             self._inbox_frames -= 1
             self._inbox_bytes -= len(event.frame)
             self._announce_room()
+        elif self._inbox_blobs:
+            for cid in reported_blobs([event]):
+                self._inbox_blobs[cid] -= 1
+                if not self._inbox_blobs[cid]:
+                    del self._inbox_blobs[cid]
         return event
 
     async def _sleep_until_due(self, timer: trio.CancelScope) -> None:
@@ -594,7 +604,7 @@ class Driver:
         """Run the loop that reads, writes and hashes blobs in a thread, one batch at a time."""
         while True:
             await self._disk_wakeup.wait()
-            effects = self._disk_queue
+            effects = [effect for effect in self._disk_queue if not self._is_outdated(effect)]
             self._disk_queue = []
             self._disk_wakeup = trio.Event()
             self._damaged_in_batch = set()
@@ -603,6 +613,12 @@ class Driver:
             for event in events:
                 self.post(self._unless_damaged(event))
             self._damaged_in_batch = None
+            for effect in effects:  # A blob may have been stored again while the thread worked.
+                if isinstance(effect, ReleaseBlob) and self._is_outdated(effect):
+                    self.ports.blobs.retain(effect.cid)
+
+    def _is_outdated(self, effect: DiskEffect) -> bool:
+        return self.node.blobs.is_outdated(effect, self._inbox_blobs)
 
     def _unless_damaged(self, event: Event) -> Event:
         """Withdraw the report of a stored blob if the report of its damage has overtaken it."""
@@ -643,8 +659,6 @@ class Driver:
             case ReportJob():
                 ports.on_work(effect)
                 self._notify(effect)
-            case ReleaseBlob() if self.node.blobs.is_outdated(effect):
-                pass
             case for_disk if isinstance(for_disk, DISK_EFFECTS):
                 self._disk_queue.append(for_disk)
                 self._disk_wakeup.set()

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import gc
 from abc import ABC, abstractmethod
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any, ClassVar, Protocol, TypeAlias
 
 from meshd.core import (
@@ -30,6 +31,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     ReadRows,
+    ReleaseBlob,
     ReportJob,
     RequestAnswered,
     RowsRead,
@@ -40,6 +42,7 @@ from meshd.core import (
 from meshd.core.clock import ClockStepped
 from meshd.core.commits import split_commit
 from meshd.host.adapters.clock import SLEW_MAX_NS
+from meshd.network.blobs.blobs import reported_blobs
 from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.versions import SkyVersion
@@ -173,6 +176,8 @@ class Simulator(ABC):
         self.trace = self.trace_type(trace_lines_max)
         self.events = 0
         self._commit_ns = commit_ns
+        self._injected: defaultdict[int, deque[Event]] = defaultdict(deque)
+        """The injected events that have not arrived yet, by the index of their host."""
         self.requests = NodeRequests(self, recorder.requests, self._arrive_from_outside, commit_ns)
         self.handlers = self._own_handlers()
 
@@ -334,7 +339,11 @@ class Simulator(ABC):
 
         It goes to whichever incarnation of the node is running by then, and is lost if none is.
         """
-        self.schedule(self.now, self._arrive_from_outside, (host, event))
+        self._injected[host.index].append(event)
+        self.schedule(self.now, self._take_injected, (host,))
+
+    def _take_injected(self, host: Host) -> None:
+        self._arrive_from_outside(host, self._injected[host.index].popleft())
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
         if self.on_request:
@@ -523,8 +532,11 @@ class Simulator(ABC):
         self.post(host, RowsRead(tuple(rows)))
 
     def _access_disk(self, host: Host, effect: DiskEffect) -> None:
-        if host.node is not None and host.node.blobs.is_outdated(effect):
-            return
+        if host.node is not None and type(effect) is ReleaseBlob:
+            backlog = host.backlog.waiting if host.backlog else ()
+            unhandled = chain(backlog, self._injected[host.index])
+            if host.node.blobs.is_outdated(effect, reported_blobs(unhandled)):
+                return
         for event in perform_disk_effects([effect], host.blobs):
             if type(event) is ShardFinished and event.to_publish:
                 record_listing(self.recorder.equivalents, event.to_publish[0])

@@ -27,6 +27,7 @@ FINDINGS = {
     "second-holder-is-destroyed": "A shard moves to where it can have two copies.",
     "presence-dropped-in-a-lattice": "A renewal makes up for a dropped frame.",
     "refused-retry-after-a-restore": "A refusal is no end of the running attempt.",
+    "upload-queued-behind-a-cancel": "A release spares a blob that was uploaded again.",
     "model-on-a-revoked-node": "A model without a node cannot answer.",
     "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
     "refused-retry-gives-way": "A refused retry has no final status to keep.",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 import protocols
 from meshd.core import (
@@ -141,15 +141,20 @@ class Blobs:
         """
         return self._server.usage
 
-    def is_outdated(self, effect: Effect) -> bool:
+    def is_outdated(self, effect: Effect, reported: Iterable[Cid]) -> bool:
         """Return whether a driver must skip an effect, because it releases a blob that is in use.
 
         A release can wait for a commit, and a later event can claim the same blob meanwhile.
+
+        Args:
+            reported: The `reported_blobs` of the events that still wait for the node. It will pin
+                these without asking the store, and release them again if nothing holds them.
         """
         if not isinstance(effect, ReleaseBlob):
             return False
         fetch = self._fetches.get(effect.cid)
-        return (fetch is not None and fetch.has_begun) or effect.cid in self.pins
+        is_fetched = fetch is not None and fetch.has_begun
+        return is_fetched or effect.cid in self.pins or effect.cid in reported
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if jump_ns := self._router.steady.ahead_ns - self._ahead_ns:
@@ -703,3 +708,14 @@ class Blobs:
         fetch.byte_hops += size * (len(event.hops) - 1)
         self._blob_traffic.add(cid, event.hops, size)
         return [WriteBlob(cid, 0, chunk.data, size)]
+
+
+def reported_blobs(events: Iterable[Event]) -> Iterator[Cid]:
+    """Yield the blobs that a node pins when it handles these events."""
+    for event in events:
+        match event:
+            case BlobStored(cid=cid) | ShardCheckpointed(state=cid):
+                yield cid
+            case ShardFinished():
+                yield from filter(None, (event.output, *(event.out_files or ())))
+                yield from (file.cid for file in event.to_publish or ())
