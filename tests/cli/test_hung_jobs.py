@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import re
-import time
 from pathlib import Path
 
 import pytest
 
 from meshd.cli.job_failures import RetryFilter
 from meshd.daemon.handlers.job_tails import unseen_part
-from tests.cli.conftest import Homes, meshd
-from tests.patience import HUNG_S
+from tests.cli.conftest import WITHIN_S, Homes, meshd
+from tests.patience import until
 
 
 def job_file(folder: Path, script: str) -> str:
@@ -27,10 +26,9 @@ def test_a_hung_shard_shows_both_streams_before_and_after_it_is_cancelled(
         return meshd("job", *words, home=mesh["bob"]).out
 
     name = job("submit", "-d", job_file(tmp_path, "seq 20000 >&2; echo step 42; sleep 50")).strip()
-    deadline = time.monotonic() + HUNG_S
-    while "step 42" not in (log := job("logs", name)):
-        assert time.monotonic() < deadline
-    assert "shard 0: 20000\n" in log
+    until(lambda: "step 42" in job("logs", name), WITHIN_S)
+    log = job("logs", name)  # The previous answer may have read stderr before it was complete.
+    assert "step 42" in log and "shard 0: 20000\n" in log
     assert re.search(r"(?m)^0 .* running .* \d+\.\d+ s", job("show", name))
     job("cancel", name)
     log = job("logs", name)

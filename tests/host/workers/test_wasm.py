@@ -207,9 +207,12 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
 
 @pytest.mark.long
 async def test_a_module_that_fails_or_times_out_logs_its_own_stdout(harness: WorkerHarness) -> None:
-    for code, end in (("wasm-failed", "unreachable"), ("wall-limit", "(loop $on (br $on))")):
+    for code, end, limits in (
+        ("wasm-failed", "unreachable", {}),
+        ("wall-limit", "(loop $on (br $on))", {"wall_ns": SECOND}),
+    ):
         module = program(f"(call $copy (i32.const 0) (i32.const 1)) {end}")
-        finished = await run(harness, module, code.encode(), wall_ns=SECOND)
+        finished = await run(harness, module, code.encode(), **limits)
         assert finished.code == code
         assert harness.log_of(finished.run) == f"[the end of its standard output]\n{code}\n"
     assert harness.log_of((await run(harness, b"no module")).run) == ""
