@@ -37,7 +37,7 @@ STEP_MAX_NS = 24 * HOUR
 """Maximum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
 TICK_MAX_NS = 48 * HOUR
-"""Maximum `LinkPolicy.tick_ns`. A plan holds the positions of all sites over whole ticks."""
+"""Maximum `LinkPolicy.tick_ns` from rules 5 on, whose plans hold the orbits of whole ticks."""
 
 STAY_NS = 30 * MINUTE
 """Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
@@ -510,7 +510,7 @@ def _check_tick(policy: LinkPolicy) -> None:
     if policy.tick_ns % (30 * SECOND):
         message = "the tick must be a multiple of 30 s, the orbit sampling step"
         raise InputError("bad-policy", message)
-    if policy.has_uneven_tick and policy.tick_ns > TICK_MAX_NS:
+    if policy.uses_rules_5 and policy.has_uneven_tick and policy.tick_ns > TICK_MAX_NS:
         message = f"the tick must be at most {TICK_MAX_NS // HOUR}h"
         raise InputError("bad-policy", f"{message}, because a plan holds the orbits of whole ticks")
 

@@ -104,6 +104,12 @@ def test_a_tick_may_exceed_a_day() -> None:
     assert build_plan(RING, policy, NOON, NOON + MINUTE).n_contacts == 12
 
 
+def test_earlier_rules_still_plan_the_start_of_a_tick_of_any_length() -> None:
+    policy = policy_with(RING, {"isl": "fitted", "tick_ns": 72 * HOUR, "rules": 4})
+    start = NOON - NOON % policy.tick_ns + MINUTE
+    assert len(build_plan(RING, policy, start, start + HOUR).a) == 12
+
+
 @pytest.mark.parametrize("tick_ns", [4 * HOUR, 25 * HOUR])
 def test_earlier_rules_refuse_a_tick_that_began_long_before_the_window(tick_ns: int) -> None:
     policy = policy_with(RING, {"isl": "nearest", "tick_ns": tick_ns, "rules": 4})
