@@ -6,6 +6,7 @@ There is one each for the clock, the links, the key-value store, the blob store 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from meshd.core import RunShard
@@ -114,6 +115,14 @@ class BlobPort(Protocol):
 
     def retain(self, cid: Cid) -> int | None:
         """Undo any release of a complete blob and return its size, or None if there is none."""
+        ...
+
+    def sparing_unreported(self) -> AbstractContextManager[None]:
+        """Return a block in which `release` spares the blobs that the node may not know of.
+
+        Those are pinned during the block, or their events were not posted when it began. A driver
+        enters it as it chooses the effects for its disk thread. This does not wait for the disk.
+        """
         ...
 
     def release(self, cid: Cid) -> None: ...

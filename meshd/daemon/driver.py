@@ -45,7 +45,6 @@ from meshd.core import (
     PlanLoaded,
     ReadRows,
     ReadTails,
-    ReleaseBlob,
     ReportJob,
     RequestAnswered,
     RequestMade,
@@ -608,14 +607,12 @@ class Driver:
             self._disk_queue = []
             self._disk_wakeup = trio.Event()
             self._damaged_in_batch = set()
-            events = await run_in_thread(perform_disk_effects, effects, self.ports.blobs)
+            with self.ports.blobs.sparing_unreported():
+                events = await run_in_thread(perform_disk_effects, effects, self.ports.blobs)
             self._post_damage()
             for event in events:
                 self.post(self._unless_damaged(event))
             self._damaged_in_batch = None
-            for effect in effects:  # A blob may have been stored again while the thread worked.
-                if isinstance(effect, ReleaseBlob) and self._is_outdated(effect):
-                    self.ports.blobs.retain(effect.cid)
 
     def _is_outdated(self, effect: DiskEffect) -> bool:
         return self.node.blobs.is_outdated(effect, self._inbox_blobs)

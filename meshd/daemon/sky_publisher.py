@@ -277,8 +277,9 @@ class SkyPublisher:
             return
         context.check_store(sum(map(len, made.blobs.values())))
         for cid, data in made.blobs.items():
-            await trio.to_thread.run_sync(context.blobs.put, data)
-            context.driver.post(BlobStored(cid, len(data)))
+            with context.blobs.unreported.until_posted():
+                await trio.to_thread.run_sync(context.blobs.put, data)
+                context.driver.post(BlobStored(cid, len(data)))
         if request.operator:
             answer.unsigned = [msgspec.msgpack.encode(manifest)]
             answer.previous = [each.cid for each in listed]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 
 from meshd.core.blob_ledger import BlobLedger
 from protocols.cid import cid_of
@@ -206,6 +207,10 @@ class MemoryBlobStore:
     def retain(self, cid: Cid) -> int | None:
         self.ledger.set_released(cid, is_released=False)
         return self.size(cid)
+
+    def sparing_unreported(self) -> AbstractContextManager[None]:
+        """Spare nothing, because a simulated host has no thread that could overtake a release."""
+        return nullcontext()
 
     def release(self, cid: Cid) -> None:
         self._drop_partial(cid)

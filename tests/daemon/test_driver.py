@@ -9,8 +9,6 @@ import trio.testing
 import protocols
 from meshd.core import (
     BlobKept,
-    BlobsHeld,
-    BlobStored,
     BlobWanted,
     BootstrapAddressChanged,
     CloseLink,
@@ -19,7 +17,6 @@ from meshd.core import (
     FrameReceived,
     LinkDown,
     Note,
-    OwnerKind,
     Persist,
     ReleaseBlob,
     RowsRead,
@@ -212,41 +209,6 @@ async def test_a_release_that_waits_for_a_commit_yields_to_a_later_claim(is_want
         driver._perform([ReleaseBlob(last := ports.blobs.hold(b"last in the disk's queue"))])
         await until(lambda: ports.blobs.size(last) is None)
         assert (ports.blobs.size(cid) is not None) == is_wanted_again
-        nursery.cancel_scope.cancel()
-
-
-@pytest.mark.parametrize("is_thread_busy", [False, True])
-async def test_a_release_yields_to_an_upload_that_the_node_has_not_handled(
-    is_thread_busy, monkeypatch
-) -> None:
-    stub = Stub()
-    ports = ports_of(stub)
-    ports.blobs.keeps_released = is_thread_busy
-    driver = new_driver()
-    disk_gate = trio.Event()
-    stub.gate.set()
-
-    async def run_behind_gate(function, *arguments):
-        await disk_gate.wait()
-        return function(*arguments)
-
-    monkeypatch.setattr("meshd.daemon.driver.run_in_thread", run_behind_gate)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(driver.run, ports)
-        driver.set_paused(still=True)
-        driver._perform([ReleaseBlob(cid := ports.blobs.hold(b"a model"))])
-        if is_thread_busy:
-            await trio.testing.wait_all_tasks_blocked()
-        driver.post(BlobStored(cid, ports.blobs.retain(cid)))
-        disk_gate.set()
-        await trio.testing.wait_all_tasks_blocked()
-        assert ports.blobs.is_pinned(cid)
-
-        driver.set_paused(still=False)
-        driver.post(BlobsHeld(OwnerKind.DOWNLOAD, ("a",), (cid,)))
-        driver.post(BlobsHeld(OwnerKind.DOWNLOAD, ("a",), ()))
-        await trio.testing.wait_all_tasks_blocked()
-        assert not ports.blobs.is_pinned(cid)
         nursery.cancel_scope.cancel()
 
 

@@ -86,10 +86,11 @@ class BlobsApi:
             MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
         """
         sizes = {cids.check(cid, InputError): size for cid, size in request.blobs.items()}
-        missing = await trio.to_thread.run_sync(self._store.prepare, sizes)
-        for cid in sizes:
-            if (size := self._store.retain(cid)) is not None:
-                self._driver.post(BlobStored(cid, size))
+        with self._store.unreported.until_posted():
+            missing = await trio.to_thread.run_sync(self._store.prepare, sizes)
+            for cid in sizes:
+                if (size := self._store.retain(cid)) is not None:
+                    self._driver.post(BlobStored(cid, size))
         return MissingBlobs(list(missing))
 
     async def put(self, chunks: AsyncIterator[bytes], expected: Cid | None = None) -> StoredBlob:

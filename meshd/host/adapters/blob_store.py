@@ -21,7 +21,7 @@ import itertools
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLedger
@@ -37,6 +37,7 @@ from meshd.host.adapters.disk_space import (
 )
 from meshd.host.adapters.partial_blob import HELD, PartialBlob, SyncFailed
 from meshd.host.adapters.small_blobs import CorruptDatabase, SmallBlobs
+from meshd.host.adapters.unreported_blobs import UnreportedBlobs
 from protocols import cid as cids
 from protocols.errors import MeshError
 from protocols.types import Cid
@@ -66,6 +67,7 @@ class BlobStore:
         self.ledger = BlobLedger(bytes_max, partials_max)
         """The store's accounts. Others may read its totals, but must not change it."""
         self.on_damage: Callable[[Cid], None] = lambda cid: None
+        self.unreported = UnreportedBlobs()
         self._partials: dict[Cid, PartialBlob] = {}
         self._lock = threading.RLock()
         self._unflushed: dict[Cid, bytes] = {}
@@ -287,12 +289,23 @@ class BlobStore:
         """Protect a complete blob from eviction and return its size, or None if there is none."""
         with self._lock:
             size = self.size(cid)
+            if size is not None:
+                self.unreported.add(cid)
             if self.ledger.set_released(cid, is_released=False):
                 self._unmark(cid)
             return size
 
+    def sparing_unreported(self) -> AbstractContextManager[None]:
+        """Return a block in which `release` spares the blobs that the node may not know of."""
+        return self.unreported.batch()
+
     def release(self, cid: Cid) -> None:
         """Mark a blob as no longer needed, so that it may be evicted. Discard it if incomplete."""
+        with self._lock:
+            if cid not in self.unreported:
+                self._release(cid)
+
+    def _release(self, cid: Cid) -> None:
         with self._lock:
             self.open()
             self._drop_partial(cid)
@@ -323,6 +336,7 @@ class BlobStore:
                 return cid
             self._unflushed[cid] = data
             self.ledger.add(cid, len(data), has_copy=True)
+            self.unreported.add(cid)
         return cid
 
     @property
@@ -481,7 +495,7 @@ class BlobStore:
             fsync_path(self.folder)
         except OSError as error:
             if is_new:  # Nobody learns of the blob, so nobody would release it.
-                self.release(cid)
+                self._release(cid)
             raise self._failure(error) from error
         finally:
             with suppress(OSError):
@@ -682,6 +696,7 @@ class BlobStore:
         earlier = self.ledger.entries.get(cid)
         entry = self.ledger.add(cid, size, has_copy=earlier is not None and earlier.has_copy)
         entry.checksums = checksums
+        self.unreported.add(cid)
 
     def _drop_partial(self, cid: Cid) -> None:
         with self._lock:

@@ -339,7 +339,7 @@ class WorkerPool:
 
     async def _end(self, run: _Run, finished: ShardFinished, cleanup: contextlib.ExitStack) -> None:
         """Store a run's output and post its result, while the worker starts its next run."""
-        with cleanup:
+        with cleanup, run.blobs.unreported.until_posted():
             try:
                 finished = await run.store_output(finished)
             finally:
