@@ -179,6 +179,21 @@ def test_a_destroyed_sink_is_replaced_after_two_passes() -> None:
     assert setbacks(world, job) == ["redirected"]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("lost_s", "replaced_s"), [(20, 200 + 10 + 15), (150, 150 + 2 + 120)])
+def test_the_wait_for_a_second_witness_counts_towards_replacing_a_sink(
+    lost_s: int, replaced_s: int
+) -> None:
+    """Only `h` misses the sink, until `g` does too, 10 s into its own contact."""
+    always = [(0, 100_000)]
+    world = world_of({"gh": always, "hs": always, "gs": [(200, 100_000)]}, {})
+    job = submit(world, "g", "s", 160)
+    run_to(world, lost_s)
+    world.destroy("s")
+    assert completed_s(world, job) == pytest.approx(replaced_s, abs=2)
+    assert setbacks(world, job) == ["redirected"]
+
+
 # --- messages -----------------------------------------------------------------------------------
 
 

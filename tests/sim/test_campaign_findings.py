@@ -11,6 +11,7 @@ FINDINGS = {
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
+    "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
     "rollback-after-a-removal": "A job that returns without its files may fail.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",

@@ -77,8 +77,8 @@ class ActiveJob:
     announcements: Announcements = field(default_factory=Announcements)
     state_until: Instant | None = None
     """Time at which an ACCEPTING job is withdrawn, or the sink of one AWAITING_SINK is replaced."""
-    sink_gone_at: Instant | None = None
-    """Time since which the sink of a FOLLOWING job has been gone, if it is."""
+    sink_absent_since: Instant | None = None
+    """Time since which the sink has been gone, or a suspect without an excuse, if it is."""
     awaits_acceptance: bool = False
     """Whether a strict submitter has not been told yet that the job is accepted or refused."""
     gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
@@ -339,9 +339,9 @@ class ActiveJob:
 
     # --- the sink -------------------------------------------------------------------------------
 
-    def on_sink_verdict(self, now: Instant, *, is_gone: bool) -> None:
-        """Record whether the sink is gone while this job waits for its predecessor."""
-        self.sink_gone_at = (self.sink_gone_at or now) if is_gone else None
+    def on_sink_verdict(self, now: Instant, *, is_absent: bool) -> None:
+        """Record whether the sink is absent, and keep the time at which its absence began."""
+        self.sink_absent_since = (self.sink_absent_since or now) if is_absent else None
 
     def on_sink_missed(self, replace_at: Instant) -> None:
         """Wait for the sink until `replace_at`, unless an earlier wait ends sooner."""
@@ -354,6 +354,7 @@ class ActiveJob:
         self.apply(JobEvent.SINK_COMMITTED)
         self.row = replace(self.row, sinks=(*self.row.sinks, sink))
         self.sink = sink
+        self.sink_absent_since = None
         self.announcements.on_new_sink(now)
         self.place_by(now)
         for number, row in enumerate(self.shards):

@@ -2,7 +2,8 @@
 
 A sink is missing if it is gone, or if it leaves results unanswered where nobody could report it as
 gone. Either way the job is AWAITING_SINK for `LOST_NS`, and then replaces a sink that is still
-missing. For a following job, the time before its start counts too.
+missing. The time before a following job's start counts too, and so does the time for which a
+suspected sink has awaited a second witness.
 """
 
 from __future__ import annotations
@@ -48,28 +49,30 @@ class SinkFailover:
 
     def review(self, job: ActiveJob, now: Instant, *, is_declared_gone: bool = False) -> None:
         """Begin or end the wait for a job's sink, according to what this node knows now."""
-        if job.state is JobState.FOLLOWING:
-            job.on_sink_verdict(now, is_gone=self._router.directory.is_gone(job.sink))
+        job.on_sink_verdict(now, is_absent=self._is_absent(job.sink, now))
         if not job.allows(JobEvent.SINK_MISSED):
             return
-        lost_ns = self._router.pace.stretch(LOST_NS)
+        since: Instant | None
         if is_declared_gone or self._is_gone(job.sink, now):
-            job.on_sink_missed(now + lost_ns)
-        elif (since := self._silent_since(job, now)) is not None:
+            since = job.sink_absent_since or now
+        else:
+            since = self._silent_since(job, now)
+        if since is not None:
+            lost_ns = self._router.pace.stretch(LOST_NS)
             job.on_sink_missed(max(since + lost_ns, now + ANSWER_NS))
         elif job.allows(JobEvent.SINK_FOUND):
             job.apply(JobEvent.SINK_FOUND)
 
     def on_started(self, waiting: ActiveJob, job: ActiveJob, now: Instant) -> None:
         """Review the sink of a following job, which has just replaced `waiting`."""
+        if waiting.sink_absent_since is not None:
+            job.on_sink_verdict(waiting.sink_absent_since, is_absent=True)
         self.review(job, now)
-        if job.state is JobState.AWAITING_SINK and waiting.sink_gone_at is not None:
-            replace_at = waiting.sink_gone_at + self._router.pace.stretch(LOST_NS)
-            job.on_sink_missed(max(replace_at, now + ANSWER_NS))
 
     def on_heard(self, job: ActiveJob, now: Instant) -> None:
         """Record a message from a job's sink."""
         job.announcements.excuse_sink(now)
+        job.on_sink_verdict(now, is_absent=False)
         if job.state is JobState.AWAITING_SINK:
             self.review(job, now)
 
@@ -84,6 +87,15 @@ class SinkFailover:
             return self._replace(job, self._me, now)
         job.apply(JobEvent.SINK_FOUND)
         return []
+
+    def _is_absent(self, sink: NodeId, now: Instant) -> bool:
+        """Return whether a sink is gone, or a suspect that neither passes nor outages excuse."""
+        router = self._router
+        if sink not in router.directory.suspects:
+            return False
+        if router.directory.is_gone(sink):
+            return True
+        return sink not in router.outages.schedules and not router.awaits_pass(sink, now)
 
     def _silent_since(self, job: ActiveJob, now: Instant) -> Instant | None:
         """Return since when a sink has been silent without an excuse, or None if it has not.
