@@ -37,6 +37,7 @@ FINDINGS = {
     "two-records-with-one-number-after-a-wipe": "the new record spreads at once",
     "removal-queued-behind-a-follower": "the predecessor is not removed",
     "idle-after-a-lost-disk": "A node that returns without its shards gets work again.",
+    "renewal-ahead-of-its-route": "A run outlasts an adoption that finds no route.",
     "restart-before-a-lease-expires": "A request for work ends a suspension.",
     "guardian-never-admitted": "A submission that was never accepted may lack a majority.",
     "offer-for-a-cancelled-pass": "A cancelled pass is not a late one.",

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from meshd.core import (
     BlobWanted,
+    Effect,
     PayloadLost,
     PayloadOffered,
     Persist,
@@ -233,6 +234,38 @@ def test_a_holder_that_missed_its_adoption_is_adopted_when_it_claims_again(
     )
     effects = harness.coordinator.on_renewal(C, claim(0), T0)
     assert messages(effects) == [(C, Adopt(coordinator_harness.J, 0, FIRST + 1, 1, ()))]
+
+
+def lose_last_packet(harness: CoordinatorHarness, effects: list[Effect]) -> None:
+    """Tell the coordinator that there was no route for the last packet among `effects`."""
+    *_, sent = (effect for effect in effects if isinstance(effect, PayloadOffered))
+    lost = PayloadLost(sent.packet, "job", sent.destination, "no-route", coordinator_harness.A)
+    harness.coordinator.on_packet_lost(lost, T0)
+    assert harness.row().phase is Phase.WAITING
+
+
+def test_a_holder_that_returns_before_its_route_keeps_its_run(no_probes: None) -> None:
+    harness = CoordinatorHarness()
+    harness.submit(placement=PlacementSpec(nodes=(C,)))
+    harness.expire_lease(0)
+    lose_last_packet(harness, harness.coordinator.on_renewal(C, claim(0), T0))
+    effects = harness.coordinator.on_renewal(C, claim(0), T0)
+    assert messages(effects) == [(C, Adopt(coordinator_harness.J, 0, 3, 1, ()))]
+
+
+@pytest.mark.parametrize("is_loss_reported", [True, False])
+def test_a_holder_that_missed_its_adoption_may_still_finish_first(
+    harness: CoordinatorHarness, is_loss_reported: bool
+) -> None:
+    adoption = harness.coordinator.on_renewal(C, claim(0), T0)
+    if is_loss_reported:
+        lose_last_packet(harness, adoption)
+    else:
+        harness.expire_lease(0)
+    harness.coordinator.wake(T0 + CLAIM_WINDOW_NS)
+    assert harness.row().holder == B
+    effects = harness.coordinator.on_message(C, finished(), T0 + CLAIM_WINDOW_NS)
+    assert (C, Adopt(coordinator_harness.J, 0, FIRST + 2, 1, ())) in messages(effects)
 
 
 def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> None:

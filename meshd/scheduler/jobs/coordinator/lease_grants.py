@@ -323,7 +323,8 @@ class LeaseGrants:
         shard = claim.shard
         watch = job.watches[shard]
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
-        watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
+        is_unfed = isinstance(claim, Leased) and claim.unfed
+        watch.on_adopted(claim.epoch, lease_ns, awaits_input=is_unfed)
         job.claims.on_adopted(shard, claim.epoch)
         row = job.shards[shard]
         job.lease(shard, node, named=row.named if claim.epoch == row.epoch else None)
@@ -490,6 +491,8 @@ class LeaseGrants:
             # After a lost `Adopt`, the node claims the shard again.
             cause = Cause.HOLDER_SILENT if shard in job.claims.awaited else Cause.OFFER_LOST
             self._on_unreached(job, shard, cause, lost.code, now)
+            if returning_holders.may_have_earlier_run(job, shard):
+                return self._give_up_on_holder(job, shard, lost.code, now)
             return self.reclaim(job, shard, lost.code, now)
         if row.phase is Phase.FINISHED and job.sink == lost.destination:
             job.announcements.on_lost(shard)
@@ -617,11 +620,14 @@ class LeaseGrants:
         holder = row.holder
         assert holder is not None
         self._loads.on_ended(holder, (job.name, shard))
+        watch = job.watches[shard]
+        # A holder that has missed its `Adopt` still uses the epoch of its claim.
+        confirmed_epoch = watch.claimed_epoch if row.phase is Phase.OFFERED else row.epoch
         lease = FormerLease(
-            row.epoch,
-            job.watches[shard].inputs,
+            confirmed_epoch or row.epoch,
+            watch.inputs,
             has_result=row.phase is Phase.FINISHED,
-            is_awaited=row.phase is not Phase.OFFERED,
+            is_awaited=confirmed_epoch is not None,
         )
         job.claims.on_holder_silent(shard, holder, lease)
         effects = self._release_unless_begun(job, shard, holder, row.epoch, now)

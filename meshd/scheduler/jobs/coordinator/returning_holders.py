@@ -39,6 +39,13 @@ def is_adoptable(job: ActiveJob, shard: int) -> bool:
     return not job.spec_of(shard).takes or watch.inputs is not None
 
 
+def may_have_earlier_run(job: ActiveJob, shard: int) -> bool:
+    """Return whether a shard's holder may have an adoptable run from before its latest lease."""
+    has_claimed = job.watches[shard].claimed_epoch is not None
+    is_former = job.shards[shard].holder in job.claims.former.get(shard, ())
+    return (has_claimed or is_former) and is_adoptable(job, shard)
+
+
 def former_lease(job: ActiveJob, node: NodeId, claim: HolderMessage) -> FormerLease | None:
     """Return the lease on which a claim rests, or None if no such lease has ended in silence.
 

@@ -44,6 +44,8 @@ class ShardWatch:
     """The times that placement predicted for the latest offer, or None for a batch."""
     batched_at: Instant = 0
     """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
+    claimed_epoch: int | None = None
+    """Epoch under which the holder claimed the shard, or None if the lease began with an offer."""
 
     def on_offered(
         self, work_ns: Duration, lease_ns: Duration, booking: Booking | None, *, awaits_input: bool
@@ -52,10 +54,12 @@ class ShardWatch:
         self.work_ns = work_ns
         self.lease_ns = lease_ns
         self.booking = booking
+        self.claimed_epoch = None
         self.awaiting_input = awaits_input
 
-    def on_adopted(self, lease_ns: Duration, *, awaits_input: bool) -> None:
+    def on_adopted(self, claimed_epoch: int, lease_ns: Duration, *, awaits_input: bool) -> None:
         """Record that a run of an earlier leader goes on, with inputs that are unknown here."""
+        self.claimed_epoch = claimed_epoch
         self.lease_ns = lease_ns
         self.awaiting_input = awaits_input
         self.inputs = None
