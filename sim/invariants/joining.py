@@ -219,7 +219,9 @@ class BootstrapDials(Invariant):
         is_planned = is_new and router.contact(dial.node, now) is not None
         require(is_complete or is_planned, "every address of a seed is tried", host.name, dial)
         is_gap = not any(router.planned_peers(at).sites for at in (now - GAP_NOTICE_NS, now))
-        is_bridged = is_gap and host.id in self._joined and _is_healthy(host)
+        # A pass may begin early by this clock, and the search goes on until its link is stable.
+        is_joining = not is_new and _uses_planned_link(node)
+        is_bridged = is_gap and not is_joining and host.id in self._joined and _is_healthy(host)
         require(not is_bridged, "a planned gap stays a gap", host.name, dial)
 
     def on_killed(self, host: Host) -> None:
