@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.core import JobCancelled, JobForgotten, JobRetried, Note
 from meshd.network import retries
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
@@ -300,3 +300,19 @@ def test_one_shard_gathers_all_outputs_from_their_second_copies():
     (shard,) = view.row.spec.shards
     assert len(shard.more_inputs) == 3 and not view.row.spec.cids
     assert view.rows[0].output == expected_outputs(view.row.spec)[0]
+
+
+@long
+@pytest.mark.parametrize("gathers", [False, True])
+def test_a_coordinator_without_lists_of_files_finds_the_second_copies(gathers, monkeypatch):
+    # A node that takes over a started job has not made this request either.
+    monkeypatch.setattr(predecessors, "FilesWanted", lambda: Note("no-lists", {}))
+    world = mesh()
+    job = ended(world, first(world, publish_copies=2)).job
+    at = next(name for name in "cd" if not list(world.node(name).files.view()))
+    world.kill("b")
+    world.run_for(10 * SECOND)
+    here = PlacementSpec(nodes=(world.host(at).id,))
+    second = follow(world, job, at=at, placement=here, outputs_of=OutputsOf(job, gathers=gathers))
+    view = ended(world, second, 10 * MINUTE)
+    assert (view.row.status, view.row.code) == (JobStatus.COMPLETED, "")

@@ -7,6 +7,7 @@ run while an outage of the holder, or a partition of this node, can explain the 
 
 from __future__ import annotations
 
+from meshd.core import Effect, FilesWanted
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -30,6 +31,9 @@ REVIEW_MIN_NS = 2 * SECOND
 REVIEW_MAX_NS = MINUTE
 """Longest delay before a shard's missing holder is looked for again."""
 
+COPY_SEARCH_NS = MINUTE
+"""Shortest interval between requests for the lists of files that may show a lost input's copy."""
+
 
 class HeldInputs:
     """Finds a node that still has the published input of a shard."""
@@ -39,6 +43,8 @@ class HeldInputs:
         self._router = context.router
         self._missed: dict[NodeId, tuple[Instant, Instant]] = {}
         """The issue time of each missing holder's presence, and the start of the wait for it."""
+        self._next_search_at: Instant = 0
+        """The steady time from which `search_copies` may request the lists of files again."""
 
     def source(self, job: ActiveJob, number: int) -> NodeId | None:
         """Return the holder of a row's input or, if that is gone, another node that has a copy."""
@@ -62,6 +68,23 @@ class HeldInputs:
     def is_lost(self, job: ActiveJob, number: int) -> bool:
         """Return whether a row has a published input, and all of its holders are gone."""
         return bool(job.spec_of(number).held_by) and self.source(job, number) is None
+
+    def search_copies(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Request other nodes' lists of files if a row's published input has no known holder left.
+
+        Only those lists show where copies are, and a node that has taken a job over may have none.
+        """
+        steady = self._router.steady.read(now)
+        if steady < self._next_search_at:
+            return []
+        lacks_gathered = any(
+            all(map(self._is_gone, (file.holder, *self._blob_holders.of(cid))))
+            for cid, file in job.spec_of(number).gathered_inputs
+        )
+        if not lacks_gathered and not self.is_lost(job, number):
+            return []
+        self._next_search_at = steady + COPY_SEARCH_NS
+        return [FilesWanted(follow=False)]
 
     def hold_back(self, job: ActiveJob, number: int, now: Instant) -> bool:
         """Keep a row with a lost input from placement, and return whether its holder may return."""

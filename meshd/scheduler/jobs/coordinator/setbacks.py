@@ -201,6 +201,7 @@ class Setbacks:
         """Fail the first waiting shards if their published inputs are lost with their holders."""
         effects: list[Effect] = []
         while not job.failure_code and (number := next(iter(job.waiting), None)) is not None:
+            effects += self._held_inputs.search_copies(job, number, now)
             if not self._held_inputs.is_lost(job, number) or not _is_needed(job, number):
                 break
             if self._held_inputs.hold_back(job, number, now):
