@@ -107,6 +107,14 @@ def test_a_run_continues_for_the_next_leader(shard_runner: ShardRunner) -> None:
     assert not shard_runner.holds.owners
 
 
+def test_an_adopted_result_outlasts_the_release_of_its_old_epoch(shard_runner: ShardRunner) -> None:
+    shard_runner.on_finished(run_finished("j/0/1"), T0)
+    shard_runner.on_new_leader(LEADER, adopt(epoch=2), T0)
+    assert shard_runner.on_release(LEADER, Release(J, 0, 1, "stale-epoch"), T0) == []
+    assert list(shard_runner.held) == [(J, 0, 2)]
+    assert OUT in shard_runner.holds
+
+
 def test_an_undelivered_result_is_reported_to_the_next_leader(shard_runner: ShardRunner) -> None:
     shard_runner.on_finished(run_finished("j/0/1"), T0)
     assert (SUCCESSOR, Renew((Leased(J, 0, 1),))) in messages(
@@ -266,6 +274,21 @@ def test_a_holder_that_missed_its_adoption_may_still_finish_first(
     assert harness.row().holder == B
     effects = harness.coordinator.on_message(C, finished(), T0 + CLAIM_WINDOW_NS)
     assert (C, Adopt(coordinator_harness.J, 0, FIRST + 2, 1, ())) in messages(effects)
+
+
+def test_a_delayed_result_does_not_make_an_adopted_holder_overtake_itself(no_probes: None) -> None:
+    harness = CoordinatorHarness()
+    coordinator = harness.coordinator
+    job = coordinator_harness.J
+    harness.submit(placement=PlacementSpec(nodes=(C,)))
+    harness.expire_lease(0)
+    assert messages(coordinator.on_renewal(C, claim(0), T0)) == [(C, Adopt(job, 0, 2, 1, ()))]
+    coordinator.on_message(C, Accept(job, 0, 2), T0)
+    delayed = coordinator.on_message(C, finished(epoch=1), T0)
+    assert messages(delayed) == [(C, Release(job, 0, 1, "stale-epoch"))]
+    coordinator.on_message(C, finished(epoch=2), T0)
+    row = harness.row()
+    assert (row.phase, row.holder, row.epoch) == (Phase.FINISHED, C, 2)
 
 
 def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> None:
