@@ -24,6 +24,7 @@ FINDINGS = {
     "removal-outlives-its-standing-job": "A processed file goes after its job has.",
     "removal-of-an-unrecorded-attempt": "A removal takes every attempt's results.",
     "suspicion-after-a-restart": "Others heed the suspicions of a restarted node.",
+    "presence-ahead-of-its-route": "A request for the list of an earlier holder is retried.",
     "two-attempts-at-once": "An attempt publishes nothing after its retry has.",
     "verdict-from-a-delayed-frame": "A clogged link may bring an outdated verdict.",
     "second-holder-is-destroyed": "A shard moves to where it can have two copies.",

@@ -8,6 +8,7 @@ import pytest
 from msgspec import UNSET
 
 from meshd.core import FileRemoved, JobForgotten, JobInspected, JobRetried
+from meshd.network.files.listings import FileListings
 from meshd.node.output_survey import known_files
 from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.replicated_rows import end_of, end_row
@@ -95,6 +96,25 @@ def test_a_holder_that_returns_discards_what_a_retry_has_made_again():
     reboot(world, "a")
     reboot(world, first)
     assert holders(world) == list({"b", "c"} - {first})
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_lost_request_for_the_list_of_an_earlier_holder_is_retried(monkeypatch, restarts):
+    with monkeypatch.context() as patch:
+        patch.setattr(FileListings, "_on_payload", lambda self, event, now: [])
+        world, job = started(on="bc")
+        (first,) = holders(world)
+        world.kill(first)
+        world.run_for(MINUTE)
+        world.inject(world.host("a"), JobRetried(job, (0,)))
+        world.run_for(20 * SECOND)
+        reboot(world, first)
+        if restarts:
+            reboot(world, "a")
+        assert holders(world) == ["b", "c"]
+    world.run_for(2 * MINUTE)
+    assert holders(world) == list({"b", "c"} - {first})
+    assert world.node("a").publications.disposal.list_retries.next_deadline() is None
 
 
 @pytest.mark.long

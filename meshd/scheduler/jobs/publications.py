@@ -203,6 +203,7 @@ class Publications(DeadlineReporter):
             self.copies.retries.next_deadline(),
             self.surplus.retries.next_deadline(),
             self.disposal.retries.next_deadline(),
+            self.disposal.list_retries.next_deadline(),
         )
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -217,10 +218,10 @@ class Publications(DeadlineReporter):
             case BlobStored() | BlobFailed():
                 replaced = self._receiver.on_fetched(event, now) if self._receiver.fetching else []
                 return [*replaced, *(self._on_fetched(event, now) if self._copies else ())]
-            case StatementAccepted(author=node, body=Presence() as presence):
+            case StatementAccepted(author=node, body=Presence()):
                 self.copies.on_news(node, now)
                 self.surplus.watch(node, now)
-                return self.disposal.on_presence(node, presence)
+                return self.disposal.ask_for_list(node, now)
             case VerdictChanged(node=node) | TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.copies.on_news(node, now)
                 self.surplus.watch(node, now)
@@ -283,6 +284,7 @@ class Publications(DeadlineReporter):
                 if message.checksum is not None and self.census.is_complete(source):
                     self.copies.on_listed(source, now)
                     self.losses.on_listed(source)
+                    self.disposal.on_listed(source)
         return []
 
     # --- the node that made the files -----------------------------------------------------------

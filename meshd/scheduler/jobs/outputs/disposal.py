@@ -38,11 +38,10 @@ from protocols.files import (
     FileMessage,
     PublishedFile,
 )
-from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Instant, JobId, NodeId
 
 DISCARDING = Backoff(SECOND, HOUR)
-"""Delay before the holders of superseded outputs are asked again to discard them."""
+"""Delay before a request for a node's list, or to discard superseded outputs, is retried."""
 
 FOLDERS_MAX = 256
 """Maximum number of reconciled jobs, and of removed folders, that a node remembers."""
@@ -73,6 +72,10 @@ class OutputDisposal:
         self._removed: dict[str, None] = {}
         """The folders of the removed jobs, in which this node accepts no further copies."""
         self.retries: RetryQueue[JobId, FileMessage] = context.retry_queues.new(courier, DISCARDING)
+        self.list_retries: RetryQueue[NodeId, FileMessage] = context.retry_queues.new(
+            courier, DISCARDING
+        )
+        """The nodes whose lists are awaited. `FileListings` retries only while it follows them."""
 
     # --- removed jobs ---------------------------------------------------------------------------
 
@@ -113,6 +116,8 @@ class OutputDisposal:
         for job in self._scheduler.coordinator.store.jobs.values():
             if job.row.spec.publish and job.row.retry_of and job.has_ended:
                 self._watch(job, now)
+        if self._reconciled:
+            self._await_lists(now)
 
     def on_completing(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Reconcile a job's outputs from now on, unless this node has seen all of its runs."""
@@ -120,6 +125,7 @@ class OutputDisposal:
         if not row.retry_of and row.home == self._me and row.submitted_at >= self._started_at:
             return []
         self._watch(job, now)
+        self._await_lists(now)
         return [FilesWanted(follow=False)]
 
     def _watch(self, job: ActiveJob, now: Instant) -> None:
@@ -132,10 +138,29 @@ class OutputDisposal:
         del self._reconciled[job]
         self.retries.remove(job)
 
-    def on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
+    def _needs_list(self, node: NodeId) -> bool:
+        if not self._reconciled or node == self._me:
+            return False
+        member = self._router.directory.members.get(node)
+        return member is not None and FILES in member.presence.features
+
+    def _await_lists(self, now: Instant) -> None:
+        """Schedule a request to each node with files, which the arrival of its list cancels."""
+        ask_at = now + self._router.pace.stretch(DISCARDING.first_ns)
+        for node in sorted(filter(self._needs_list, self._router.directory.members)):
+            self.list_retries.add(node, ask_at)
+
+    def ask_for_list(self, node: NodeId, now: Instant) -> list[Effect]:
         """Ask for the list of a node that may have come back with superseded outputs."""
-        is_wanted = self._reconciled and FILES in presence.features and node != self._me
-        return [FilesWanted((node,), follow=False)] if is_wanted else []
+        if not self._needs_list(node):
+            self.list_retries.remove(node)
+            return []
+        wanted = FilesWanted((node,), follow=False)
+        return [*self.list_retries.send(node, [node], None, now), wanted]
+
+    def on_listed(self, node: NodeId) -> None:
+        """Stop asking a node whose complete list has arrived."""
+        self.list_retries.remove(node)
 
     def on_changes(self, changes: FileChanges, now: Instant) -> None:
         """Reconcile the jobs in whose folders another node has added or removed files."""
@@ -145,7 +170,10 @@ class OutputDisposal:
                 self.retries.add(job, now + DISCARDING.first_ns // 10)
 
     def wake(self, now: Instant) -> list[Effect]:
-        return [effect for job in self.retries.due(now) for effect in self._reconcile(job, now)]
+        effects = [effect for job in self.retries.due(now) for effect in self._reconcile(job, now)]
+        for node in self.list_retries.due(now):
+            effects += self.ask_for_list(node, now)
+        return effects
 
     def _reconcile(self, job: JobId, now: Instant) -> list[Effect]:
         """Ask each holder of superseded files to discard a page of them, and to send its list."""
