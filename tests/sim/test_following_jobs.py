@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import JobCancelled, JobForgotten, JobRetried, Note
+from meshd.core import JobCancelled, JobForgotten, JobRetried, Note, RetiredSite, RetirementsChanged
 from meshd.network import retries
+from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
@@ -22,7 +23,7 @@ from sim.engine.modelled_shards import expected_outputs
 from sim.world import World
 from tests.node.restored_worlds import tell
 from tests.sim.file_worlds import passes
-from tests.sim.sample_worlds import cabled
+from tests.sim.sample_worlds import LIGHT, START, WORKER, cabled
 
 long = pytest.mark.long
 
@@ -316,3 +317,42 @@ def test_a_coordinator_without_lists_of_files_finds_the_second_copies(gathers, m
     second = follow(world, job, at=at, placement=here, outputs_of=OutputsOf(job, gathers=gathers))
     view = ended(world, second, 10 * MINUTE)
     assert (view.row.status, view.row.code) == (JobStatus.COMPLETED, "")
+
+
+def without_maker(copies: int, is_retired: bool) -> tuple[World, JobId]:
+    """Return a world whose node b is lost after a job, and in which c is then out of contact."""
+    end = START + 12 * HOUR
+    gap_at = START + 3 * MINUTE
+    rows = [(0, 1, START, end), (0, 3, START, end), (1, 3, START, end), (1, 2, START, gap_at)]
+    rows += [(0, 2, START, gap_at), (0, 2, gap_at + 8 * MINUTE, end)]
+    kinds = ["ground", "satellite", "satellite", "ground"]
+    plan = plan_from_contacts(kinds, rows, LIGHT, (START, end))
+    world = World(1, plan)
+    for name, site in zip("abcd", plan.names, strict=True):
+        world.add(name, site, WORKER)
+    world.start()
+    world.run_for(5 * SECOND)
+    job = ended(world, first(world, publish_copies=copies)).job
+    assert bool(list(world.node("c").files.view())) == (copies == 2)
+    world.run_for(gap_at + SECOND - world.now)
+    world.kill("b")
+    for name in "acd" if is_retired else ():
+        world.inject(world.host(name), RetirementsChanged((RetiredSite(plan.names[1], world.now),)))
+    world.run_for(30 * SECOND)
+    return world, job
+
+
+@long
+@pytest.mark.parametrize(
+    ("copies", "is_retired", "code"),
+    [
+        (2, True, ""),
+        (2, False, ""),
+        (1, True, "holder-gone"),
+    ],
+)
+def test_an_output_is_lost_only_if_no_list_shows_a_copy(copies, is_retired, code):
+    world, job = without_maker(copies, is_retired)
+    here = PlacementSpec(nodes=(world.host("d").id,))
+    second = follow(world, job, at="d", placement=here, deadline_s=3600)
+    assert ended(world, second, 15 * MINUTE).row.code == code

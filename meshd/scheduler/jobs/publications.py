@@ -185,6 +185,7 @@ class Publications(DeadlineReporter):
         scheduler.add_handler(AskKept, self.losses.on_question)
         scheduler.add_handler(ShardsKept, self.losses.on_answer)
         scheduler.coordinator.deliveries.confirm_outputs = self._confirm_outputs
+        scheduler.coordinator.leases.held_inputs.has_lists_within = census.has_lists_within
         scheduler.removals.outputs = self.disposal
 
     def _confirm_outputs(self, job: ActiveJob, now: Instant) -> tuple[bool, list[Effect]]:

@@ -63,6 +63,12 @@ def input_label(row: JobRow, shard: int) -> str:
     return label + files[shard] if has_only_node and shard < len(files) else label
 
 
+def may_take_output(row: JobRow, shard: int) -> bool:
+    """Return whether a shard's published input may be a job's output, judging by its label."""
+    label = input_label(row, shard)
+    return bool(row.following) or "/shard-" in label or SOURCE_MARK in label
+
+
 def describe_input(row: JobRow, shard: int) -> str:
     """Return words such as "the input of shard 3 (sat:a.tif)" for a message."""
     name = input_label(row, shard) or row.spec.shards[shard].input

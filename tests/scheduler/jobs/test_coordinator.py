@@ -350,7 +350,7 @@ def test_a_result_keeps_its_receipt_if_the_lease_ends_while_it_is_committed() ->
     proposed = harness.row().delivered(ResultStored(J, 0, 1, OUT, 0))
     harness.expire_lease(0)
     assert harness.row().receipt is None
-    harness.coordinator._leases.deliveries.deliver(
+    harness.coordinator.leases.deliveries.deliver(
         harness.coordinator.store.jobs[J], 0, proposed, T0
     )
     assert (harness.row().phase, harness.row().receipt) == (Phase.DELIVERED, b"signed by B")

@@ -123,7 +123,7 @@ def test_a_checkpoint_that_is_no_longer_needed_is_not_replicated(
 ) -> None:
     """Otherwise the guardians would fetch the checkpoint and keep it until the job ends."""
     replicated: list[CheckpointAvailable] = []
-    checkpoints = harness.coordinator._leases.checkpoints
+    checkpoints = harness.coordinator.leases.checkpoints
     monkeypatch.setattr(
         checkpoints,
         "_replicator",

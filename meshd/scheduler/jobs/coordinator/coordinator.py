@@ -151,8 +151,8 @@ class JobCoordinator:
         self.holds = context.holds
         self._damage = damage
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
-        self._leases = Leases(context, loads, self.store, replicator, rule, damage, scout)
-        self._grants = self._leases.grants
+        self.leases = Leases(context, loads, self.store, replicator, rule, damage, scout)
+        self._grants = self.leases.grants
         self._sink_failover = SinkFailover(
             me, router, self.store, self.deliveries, replicator, is_revoked
         )
@@ -170,16 +170,16 @@ class JobCoordinator:
         self._starts = FollowerStarts(self.store, replicator, rng)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
-        self._blobs = JobBlobs(me, self.holds, replicator, self._leases.checkpoints)
+        self._blobs = JobBlobs(me, self.holds, replicator, self.leases.checkpoints)
         self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
         self._splitter = self.sizer and Splitter(
-            me, router, self.store, self._leases, replicator, self.sizer, scout, rng
+            me, router, self.store, self.leases, replicator, self.sizer, scout, rng
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 
     @property
     def deliveries(self) -> Deliveries:
-        return self._leases.deliveries
+        return self.leases.deliveries
 
     def view(self) -> tuple[JobView, ...]:
         """Return a snapshot of every job that this node coordinates, including ended jobs."""
@@ -236,7 +236,7 @@ class JobCoordinator:
                 self._grants.await_claims(job, now)
                 for shard, _ in job.rows_held():
                     job.timers.set(shard, now + RESTORED_NS, job.deadline)
-                effects += [*self._blobs.hold(job), *self._leases.checkpoints.restore(job)]
+                effects += [*self._blobs.hold(job), *self.leases.checkpoints.restore(job)]
                 effects.append(ReportJob(job.name, "restored"))
                 if not self._replicator.is_replicated(job.name):
                     effects += self._replicator.replicate(job, now, accepted=True)
@@ -384,7 +384,7 @@ class JobCoordinator:
             return self._propose_result(job, message, now)
         if isinstance(message, Finished) and message.code == "ok":
             self._learn(job, source, message, now)
-        effects = self._leases.on_message(job, source, message, now)
+        effects = self.leases.on_message(job, source, message, now)
         effects += self._dispatcher.on_report(job, source, message, now)
         if job.overdue and isinstance(message, Overdue | Finished):
             effects += self._backups.review(job, now)
@@ -536,14 +536,14 @@ class JobCoordinator:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
         self._blobs.on_fetch_ended(stored.cid)
-        return self._leases.checkpoints.on_blob_stored(stored.cid, now)
+        return self.leases.checkpoints.on_blob_stored(stored.cid, now)
 
     def on_blob_failed(self, failed: BlobFailed, now: Instant) -> None:
         """Handle a failed fetch, and fail any job whose own files are missing from this node.
 
         The job ends at the next timer, once all of its requests for blobs have been made.
         """
-        self._leases.checkpoints.on_blob_failed(failed.cid)
+        self.leases.checkpoints.on_blob_failed(failed.cid)
         for name in self._blobs.on_fetch_ended(failed.cid):
             job = self.store.jobs.get(name)
             if job and job.running and failed.code == "blob-missing":
@@ -706,19 +706,19 @@ class JobCoordinator:
 
     def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
         """Record the checkpoints fetched as a follower, so that shards can resume from them."""
-        keep = self._leases.checkpoints.keep
+        keep = self.leases.checkpoints.keep
         return [effect for checkpoint in event.checkpoints for effect in keep(checkpoint)]
 
     # --- one job --------------------------------------------------------------------------------
 
     def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """End the job if it has completed or failed; otherwise place its waiting shards if due."""
-        effects = self._leases.reuse.review(job, job.reuse, now) if job.reuse else []
+        effects = self.leases.reuse.review(job, job.reuse, now) if job.reuse else []
         effects += self._settle(job, now)
         if (search_at := job.search_at) is None or search_at > now:
             return effects
         self._grants.review_absent(job, now)
-        effects += self._leases.setbacks.review_inputs(job, now)
+        effects += self.leases.setbacks.review_inputs(job, now)
         if job.failure_code or job.is_exhausted:
             return persist_first([*effects, *self._settle(job, now)])
         has_reused = bool(job.reuse and job.reuse.expected)

@@ -2,16 +2,19 @@
 
 A published file cannot be recomputed. A holder that is out of contact is waited for, but one that
 has been declared dead, or has left, gets only the time that a reboot takes. That time does not
-run while an outage of the holder, or a partition of this node, can explain the silence.
+run while an outage of the holder, or a partition of this node, can explain the silence. A job's
+output may have a second copy, so it is lost only once the living nodes have listed their files.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from meshd.core import Effect, FilesWanted
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.source_names import describe_input
+from meshd.scheduler.jobs.source_names import describe_input, may_take_output
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.job import Input
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -23,7 +26,7 @@ RETURN_NS = 5 * MINUTE
 """Time for which shards wait for the only holder of their input after it is found to be gone."""
 
 RETURN_BY_PASS_NS = 24 * HOUR
-"""Time for which shards wait for such a holder if only a pass can show that it is back."""
+"""Time for which shards wait for such a holder if only a pass can show it, or a copy."""
 
 REVIEW_MIN_NS = 2 * SECOND
 """Shortest delay before a shard's missing holder is looked for again."""
@@ -45,6 +48,8 @@ class HeldInputs:
         """The issue time of each missing holder's presence, and the start of the wait for it."""
         self._next_search_at: Instant = 0
         """The steady time from which `search_copies` may request the lists of files again."""
+        self.has_lists_within: Callable[[Duration, Instant], bool] = lambda age_ns, now: True
+        """The check `OutputCensus.has_lists_within`, which `Publications` connects."""
 
     def source(self, job: ActiveJob, number: int) -> NodeId | None:
         """Return the holder of a row's input or, if that is gone, another node that has a copy."""
@@ -87,7 +92,7 @@ class HeldInputs:
         return [FilesWanted(follow=False)]
 
     def hold_back(self, job: ActiveJob, number: int, now: Instant) -> bool:
-        """Keep a row with a lost input from placement, and return whether its holder may return."""
+        """Keep a row with a lost input from placement, and return whether the input may turn up."""
         holder = job.spec_of(number).held_by
         assert holder
         member = self._router.directory.members.get(holder)
@@ -100,7 +105,12 @@ class HeldInputs:
         delay_ns = REVIEW_MAX_NS // 4 if is_excused else waited_ns // 8
         review_at = now + min(max(REVIEW_MIN_NS, delay_ns), REVIEW_MAX_NS)
         job.claims.hold_back(number, AbsentHolder(holder, review_at, review_at, has_input=True))
-        return waited_ns < self._patience_ns(job, holder, now)
+        is_patient = waited_ns < self._patience_ns(job, holder, now)
+        if not may_take_output(job.row, job.shard_of(number)):
+            return is_patient and not self._router.outages.is_retired(holder, now)
+        if is_patient:
+            return True
+        return waited_ns < RETURN_BY_PASS_NS and not self.has_lists_within(waited_ns, now)
 
     def _is_gone(self, node: NodeId) -> bool:
         """Return whether a node is gone. A retired node still has its own files."""
@@ -116,9 +126,9 @@ class HeldInputs:
     def _patience_ns(self, job: ActiveJob, holder: NodeId, now: Instant) -> Duration:
         """Return how long a job waits for a holder: no less than its retries of a fetch take."""
         router = self._router
-        if router.outages.is_retired(holder, now):
-            return 0
         reboot_ns = router.pace.stretch(max(RETURN_NS, job.row.spec.failures_max * FETCH_NS))
+        if router.outages.is_retired(holder, now):
+            return reboot_ns
         return max(reboot_ns, RETURN_BY_PASS_NS if router.is_intermittent(holder, now) else 0)
 
     def on_unfetched(self, job: ActiveJob, number: int, code: str, message: str) -> bool:

@@ -68,7 +68,7 @@ class Leases:
         self._directory = context.directory
         self._store = store
         self._replicator = replicator
-        inputs = HeldInputs(context)
+        self.held_inputs = inputs = HeldInputs(context)
         self.checkpoints = checkpoints = Checkpoints(
             context.me, store, replicator, context.holds, context.pace
         )

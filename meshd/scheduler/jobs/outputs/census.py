@@ -16,7 +16,7 @@ from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
 from protocols.cid import cid_of
 from protocols.files import OutputFile, PublishedFile
-from protocols.types import MILLISECOND, Cid, Instant, JobId, NodeId
+from protocols.types import MILLISECOND, Cid, Duration, Instant, JobId, NodeId
 
 EMPTY_LISTING = cid_of(LISTING_HEAD)
 """The result of a shard that has published no file."""
@@ -62,6 +62,12 @@ class OutputCensus:
     def is_refreshing(self) -> bool:
         """Return whether the list of a node that is in contact is on its way."""
         return any(listing.is_awaited for listing in self._listings.values())
+
+    def has_lists_within(self, age_ns: Duration, now: Instant) -> bool:
+        """Return whether the list of every node that is not lost is at most `age_ns` old."""
+        since = self._router.steady.read(now) - age_ns
+        outdated = (node for node, listing in self._listings.items() if listing.as_of < since)
+        return all(self.is_lost(node, now) for node in outdated)
 
     def own(self, folder: str) -> list[PublishedFile]:
         """Return this node's outputs in a job's folder."""
