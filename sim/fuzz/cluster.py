@@ -8,7 +8,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from sim.faults.registry import format_seconds
-from sim.scenario.actions import Submit
+from sim.scenario.actions import Bootstrap, Destroy, Revoke, Start, Submit
+from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Hardware, Scenario
 
 CLUSTER_FIRST_SEED = 1_000_000
@@ -41,12 +42,40 @@ def with_cluster(
         _job(rng, number, (busy, rng.choice(names)), begin_s + rng.uniform(0, 10), cores_max)
         for number in range(rng.randint(2, 5))
     ]
+    survivors = _survivors(scenario, names)
+    # The operators certify the nodes in turn, and both copies must stay with one operator.
+    operators = {names.index(name) % max(1, scenario.node.operators) for name in survivors}
+    if len(operators) == len(survivors):
+        jobs = [replace(job, publish_copies=UNSET) for job in jobs]
     return replace(
         scenario,
         node=replace(scenario.node, slots=slots, memory_mb=MEMORY_MB),
         hardware=hardware if hardware and scenario.members else UNSET,
         jobs=(*scenario.jobs, *jobs),
+        timeline=(*scenario.timeline, *_introductions(scenario, jobs, survivors)),
     )
+
+
+def _survivors(scenario: Scenario, names: tuple[str, ...]) -> list[str]:
+    """Return those of `names` that are neither destroyed nor revoked."""
+    losses = (action for action in scenario.timeline if isinstance(action, Destroy | Revoke))
+    lost = {name for action in losses for name in as_names(action.nodes)}
+    return [name for name in names if name not in lost]
+
+
+def _introductions(scenario: Scenario, jobs: list[Submit], survivors: list[str]) -> list[Bootstrap]:
+    """Give a bootstrap address to each late joiner at which a job asks for two copies.
+
+    A node that has met nobody and has nobody to dial is a mesh of one, where such a job must fail.
+    """
+    sources = {job.source for job in jobs if job.publish_copies == 2}
+    return [
+        Bootstrap(nodes=(name,), destination=min(set(survivors) - {name}), at=action.at)
+        for action in scenario.timeline
+        if isinstance(action, Start)
+        for name in as_names(action.nodes)
+        if name in sources
+    ]
 
 
 def _job(rng: Random, number: int, ends: tuple[str, str], at_s: float, cores_max: int) -> Submit:
