@@ -309,7 +309,9 @@ class Node:
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs
         )
-        self.publications = Publications(context, self.scheduler, self.files, self.listings)
+        self.publications = Publications(
+            context, self.scheduler, self.files, self.listings, self._expects_peers
+        )
         self.recovery = JobRecovery(context, self.scheduler, self._recovery_state)
         self.predecessors = Predecessors(context, self.scheduler, self.files, self.listings)
         self.health = Health(
@@ -386,6 +388,11 @@ class Node:
 
     def _is_neighbour(self, node: NodeId) -> bool:
         return self.neighbours.ready_link(node) is not None
+
+    def _expects_peers(self) -> bool:
+        """Return whether a bootstrap address or a standing link names a node that may be met."""
+        peers = (*dict(self.bootstrap.view()), *self.neighbours.standing_links())
+        return any(peer != self.config.node and not self.trust.is_revoked(peer) for peer in peers)
 
     def _new_neighbours(self, config: NodeConfig) -> Neighbours:
         return Neighbours(

@@ -8,7 +8,14 @@ import msgspec
 import pytest
 
 from meshd.client import published as finder
-from meshd.core import FileRemoved, JobCancelled, JobForgotten, Note, StandingJobWanted
+from meshd.core import (
+    BootstrapAddressChanged,
+    FileRemoved,
+    JobCancelled,
+    JobForgotten,
+    Note,
+    StandingJobWanted,
+)
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import Retention
 from meshd.network.files import published
@@ -30,6 +37,7 @@ from tests.sim.file_worlds import PICTURE, listed, own, passes, publish, submit_
 from tests.sim.sample_worlds import START, cabled
 from tests.sim.zone_worlds import RINGS
 from tests.sim.zone_worlds import mesh as lattice_mesh
+from tests.stored_scenarios import violation_in
 
 
 def mesh() -> World:
@@ -441,3 +449,41 @@ def test_the_oldest_records_of_removed_jobs_are_evicted(limit, monkeypatch):
         world.inject(world.host("a"), JobForgotten(job, everywhere=True))
         world.run_for(SECOND)
     assert list(world.node("a").scheduler.removals.publishers) == [job]
+
+
+@pytest.mark.parametrize("peer", ["seed", "standing link", "none"])
+def test_a_maker_that_has_met_nobody_waits_only_if_it_has_a_peer_to_dial(peer):
+    world = cabled("ab" if peer == "standing link" else "ba")
+    world.cut_off(["a"])
+    if peer == "seed":
+        seed = world.host("b")
+        world.inject(world.host("a"), BootstrapAddressChanged(seed.id, seed.address))
+    job = submit(world, "a", publish_copies=2, estimate_s=1.0)
+    world.run_for(15 * SECOND)
+    world.heal()
+    world.run_for(MINUTE)
+    if peer == "none":
+        assert world.job(job).row.code == "no-second-holder"
+    else:
+        assert world.job(job).row.status is JobStatus.COMPLETED
+        assert [len(own(world, name)) for name in "ab"] == [1, 1]
+
+
+def test_a_drain_of_the_only_second_holder_costs_no_retry():
+    world = cabled("ab")
+    world.run_for(5 * SECOND)
+    admission = world.node("b").scheduler.runner.admission
+    admission.is_draining = True
+    job = submit(world, "a", publish_copies=2, estimate_s=1.0)
+    world.run_for(15 * SECOND)
+    admission.is_draining = False
+    world.run_for(30 * SECOND)
+    view = world.job(job)
+    assert (view.row.status, view.rows[0].failures) == (JobStatus.COMPLETED, 0)
+    assert [len(own(world, name)) for name in "ab"] == [1, 1]
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_late_joiner_whose_neighbours_are_down_waits_for_a_second_holder():
+    assert violation_in("maker-that-has-met-nobody") == ""

@@ -168,7 +168,9 @@ def describe_room(node: str, code: str) -> str:
     if code == "store-failed":
         return f"the store of {node} to work again [{code}]; check that node's disk"
     if code == NO_SECOND_HOLDER:
-        advice = "free some on another node of its operator, as with `meshd file rm`"
+        advice = (
+            "free some on another node of its operator, as with `meshd file rm`, or end a drain"
+        )
         return f"room for a second copy of the outputs of {node} [{code}]; {advice}"
     advice = "free some there, as with `meshd job rm` or `meshd file rm`"
     return f"room in the store of {node} [{code}]; {advice}"

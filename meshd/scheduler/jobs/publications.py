@@ -11,7 +11,7 @@ publication is therefore in doubt until a guardian of the job says whose run was
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -139,7 +139,11 @@ class _Copy:
 
 
 class Publications(DeadlineReporter):
-    """Publishes the outputs of accepted runs, copies those of others, and settles both."""
+    """Publishes the outputs of accepted runs, copies those of others, and settles both.
+
+    Args:
+        expects_peers: Returns whether this node is configured to connect to another.
+    """
 
     def __init__(
         self,
@@ -147,7 +151,9 @@ class Publications(DeadlineReporter):
         scheduler: Scheduler,
         files: PublishedFiles,
         listings: FileListings,
+        expects_peers: Callable[[], bool],
     ) -> None:
+        self._expects_peers = expects_peers
         self._blob_holders = context.blob_holders
         me = self._me = context.me
         router = self._router = context.router
@@ -446,9 +452,11 @@ class Publications(DeadlineReporter):
         return [self._reply(leader, OutputsPublished(*made.lease, HOLDER_GONE, message), now)]
 
     def _is_cut_off(self, now: Instant) -> bool:
-        """Return whether this node knows others but reaches none, so that it hears of no joiner."""
+        """Return whether this node knows or expects others, but reaches none to hear of more."""
         others = [node for node in self._router.directory.members if node != self._me]
-        return bool(others) and not any(self._router.predict(self._me, n, now) for n in others)
+        if not others:
+            return self._expects_peers()
+        return not any(self._router.predict(self._me, n, now) for n in others)
 
     def _second_holder(
         self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None

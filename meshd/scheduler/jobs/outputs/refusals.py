@@ -9,7 +9,7 @@ from meshd.network.files.published import PublishedFiles
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.jobs.unsettled import RunFiles
 
-_NO_ROOM = ("store-full", "disk-full", "fetches-full")
+_TEMPORARY = ("store-full", "disk-full", "fetches-full", "draining")
 """The codes with which a node of any release reports that it cannot fetch a copy at present."""
 
 
@@ -70,5 +70,5 @@ def no_second_holder(refusals: Collection[OutputRefusal]) -> OutputRefusal:
     unknown = "none of 0.5.0 is known that has the same operator"
     reasons = ", ".join(sorted({each.code for each in refusals})) or unknown
     message = f"no other node keeps a second copy of its outputs: {reasons}"
-    is_temporary = any(each.is_temporary or each.code in _NO_ROOM for each in refusals)
+    is_temporary = any(each.is_temporary or each.code in _TEMPORARY for each in refusals)
     return OutputRefusal(NO_SECOND_HOLDER, message, is_temporary)
