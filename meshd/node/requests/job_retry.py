@@ -48,7 +48,6 @@ def retry_job(context: RequestContext, request: JobRetry) -> Procedure[JobAdmitt
     yield from load_job(context, request.job)
     scheduler = context.node.scheduler
     pins = context.node.blobs.pins
-    pinned = [cid for cid in find_job(context, request.job).row.spec.cids if cid in pins]
     view = yield from _find_after_inquiry(context, request.job)
     name = given_id(view)
     if error := operator_refusal(context, view, "retry"):
@@ -66,7 +65,7 @@ def retry_job(context: RequestContext, request: JobRetry) -> Procedure[JobAdmitt
     _check_living_candidates(context, view)
     waits = start_warnings(context, spec, request.prediction)
     context.facts.check_store()
-    if context.facts.missing_blobs or any(cid not in pins for cid in pinned):
+    if context.facts.missing_blobs or any(cid not in pins for cid in spec.cids):
         message = f"the files of {name} are no longer stored; submit it again with its id"
         raise InputError("blob-missing", f"{message}, and then retry it")
     yield from accept(context, attempt, name, JobRetried(view.job, losses.shards or msgspec.UNSET))

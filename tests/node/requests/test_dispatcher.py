@@ -27,6 +27,7 @@ from meshd.node.recording.events import decode_event, encode_event
 from meshd.node.recording.tags import TAGS
 from meshd.node.requests import dispatcher
 from meshd.node.requests.job_acceptance import ANSWER_S
+from protocols.jobspec import ShardSpec
 from protocols.types import HOUR, SECOND
 from sim.engine.requests import ClientRequest, RequestWatcher
 from tests.node.requests.job_calls import cancelled, spec_of, submit
@@ -69,6 +70,14 @@ async def test_of_simultaneous_retries_one_starts_an_attempt(mesh):
     await cancelled(mesh, sink=mesh.id_of("b"))
     answers = await at_once(mesh, JobRetry("x"), JobRetry("x"))
     assert sorted(getattr(each, "code", "ok") for each in answers) == ["not-retryable", "ok"]
+
+
+async def test_a_retry_is_refused_if_a_cancellation_has_just_released_its_files(mesh):
+    shard = ShardSpec(input=mesh.world.store("a", b"input"), command=("sleep", "50"))
+    await cancelled(mesh, shards=(shard,))
+    await mesh.until(lambda: shard.input not in mesh.node("a").blobs.pins)
+    (answer,) = await at_once(mesh, JobRetry("x"))  # Its host's facts report nothing missing.
+    assert getattr(answer, "code", "ok") == "blob-missing"
 
 
 async def test_a_retry_and_a_removal_do_not_both_succeed(mesh):
