@@ -17,7 +17,7 @@ from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.workers.pool import WorkerPool
 from protocols.cid import cid_of
-from tests.daemon.test_driver import Stub, new_driver, ports_of
+from tests.daemon.stub_ports import Stub, new_driver, ports_of
 
 DATA = b"a model"
 """The content of the blob that is released and stored again."""
