@@ -5,7 +5,7 @@ checkpoints.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import compress, count
 from operator import is_not
 from typing import NamedTuple
@@ -29,6 +29,7 @@ from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,
+    UNPLACED,
     JobStatus,
     Phase,
     ShardRow,
@@ -364,6 +365,10 @@ class StageInputs(Invariant):
 
         The lease holder may have received either version.
         """
+        self._unplaced: dict[tuple[NodeId, JobId], list[int]] = {}
+        """The pipeline shards that no node held after the last event, by (coordinator, job)."""
+        self._cleared: set[int] = set()
+        """The result of `cleared_to_start` for the job and the event that are being checked."""
 
     def after_event(self, host: Host, step: Step) -> None:
         if isinstance(step.event, ShardFinished) and step.event.output is not None:
@@ -381,6 +386,7 @@ class StageInputs(Invariant):
                 self._expired = {e for e in self._expired if e[:2] != (host.id, report.job)}
         for job in step.work.jobs.values():
             if job.staged and job.split is None:
+                self._follow_pipelines(host, job, reports)
                 self._offered(host, job)
                 self._excuse_overtaken(host, job, reports)
         for lease, holding in host.running.scheduler.runner.held.items():
@@ -418,6 +424,12 @@ class StageInputs(Invariant):
 
     def on_killed(self, host: Host) -> None:
         self._expired = {each for each in self._expired if each[0] != host.id}
+
+    def _follow_pipelines(self, host: Host, job: ActiveJob, effects: Sequence[Effect]) -> None:
+        key = (host.id, job.name)
+        reports = (each for each in effects if isinstance(each, ReportJob) and each.job == job.name)
+        self._cleared = cleared_to_start(job.gangs, self._unplaced.get(key, job.gangs), reports)
+        self._unplaced[key] = [i for i in job.gangs if job.shards[i].phase in UNPLACED]
 
     def _offered(self, host: Host, job: ActiveJob) -> None:
         for index, row in enumerate(job.shards):
@@ -477,9 +489,9 @@ class StageInputs(Invariant):
         placed.
         """
         takes = job.spec_of(index).takes
-        gang = () if takes else job.gangs.get(index, ())
+        gang = () if takes or index in self._cleared else job.gangs.get(index, ())
         others = [i for i in gang if i != index and i not in job.abandoned]
-        missing = [i for i in others if job.shards[i].phase in (Phase.WAITING, Phase.OFFERED)]
+        missing = [i for i in others if job.shards[i].phase in UNPLACED]
         require(not missing, "a pipeline starts only when fully placed", job.name, missing)
         return self._takes(job, index)
 
@@ -516,6 +528,34 @@ class StageInputs(Invariant):
                 host.name,
                 effect.run,
             )
+
+
+def cleared_to_start(
+    gangs: Mapping[int, Sequence[int]], unplaced_before: Iterable[int], reports: Iterable[ReportJob]
+) -> set[int]:
+    """Return the shards for which the rest of their pipeline was held when they could start.
+
+    A shard can start with its offer, or when a shard of its pipeline is accepted. The reports of
+    one event are replayed in order, because a later message of the same parcel may end a lease.
+    """
+    unplaced = set(unplaced_before)
+    cleared: set[int] = set()
+    for report in reports:
+        shard = report.shard
+        if shard is None or shard not in gangs:
+            continue
+        starting: Sequence[int] = ()
+        if report.what == "held":
+            unplaced.discard(shard)
+            starting = gangs[shard]
+        elif report.what == "offered":
+            starting = (shard,)
+        elif report.what == "replaced":
+            unplaced.add(shard)
+            cleared.discard(shard)
+        missing = unplaced.intersection(gangs[shard])
+        cleared.update(each for each in starting if missing <= {each})
+    return cleared
 
 
 def _ends_with(given: Sequence[Input], due: Sequence[Input], *, from_any_node: bool) -> bool:

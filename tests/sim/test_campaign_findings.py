@@ -10,6 +10,7 @@ FINDINGS = {
     "list-for-an-outdated-presence": "A presence without features hides no second copies.",
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "copy-unknown-to-a-new-coordinator": "A coordinator looks for copies of a lost input.",
+    "pipeline-fails-in-one-parcel": "A start is not judged by a lease that ends after it.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
