@@ -64,7 +64,7 @@ from sim.history.jobs import ENDS
 from sim.history.log import HistoryLog
 from sim.history.operations import DISK_LOSSES
 from sim.invariants.invariant import Violation
-from sim.invariants.stuck_jobs import jobs_awaiting_room, jobs_without_second_holder
+from sim.invariants.stuck_jobs import jobs_awaiting_room
 from sim.invariants.waivers import Waiver, waive
 from sim.scenario.actions import Action, FaultAction, Heal, Recover
 from sim.scenario.node_selection import affected_nodes
@@ -131,8 +131,6 @@ class HistoryClients:
         self._jobs.abandon()
         for name in sorted({*jobs_awaiting_room(self._world, self._world.recorder).values()}):
             self._log.instant(name, InjectFault("full-store"))
-        for log in jobs_without_second_holder(self._world, self._world.recorder):
-            self._log.instant(self._world.name_of(log.node), InjectFault("no-second-holder"))
         self._jobs.final_reads()
         self._letters.final_reads()
         checker = self._world.checker

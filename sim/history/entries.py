@@ -190,7 +190,6 @@ class InjectFault(_Value, frozen=True, tag="fault"):
 
     The kind "retention" marks a node that deletes old results. "full-store" marks one that a job
     needs, and whose store is full of what it must keep at the time of the final reads.
-    "no-second-holder" marks the home of a job for whose two copies no operator has two nodes left.
     """
 
     kind: str

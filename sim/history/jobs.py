@@ -199,12 +199,7 @@ class _Job:
     def _may_wait(self, submit: Operation[StartJob], waive: Waive) -> bool:
         is_running = any(read.final and read.value.status == "running" for read in self.reads)
         is_full = is_running and bool(self.operations.struck(["full-store"]))
-        lacks_holder = is_running and submit.node in self.operations.struck(["no-second-holder"])
-        return (
-            waive("lost-majority", self._is_held_up(submit))
-            or waive("full-disk", is_full)
-            or waive("no-second-holder", lacks_holder)
-        )
+        return waive("lost-majority", self._is_held_up(submit)) or waive("full-disk", is_full)
 
     def _is_held_up(self, submit: Operation[StartJob]) -> bool:
         """Return whether a job follows one that has never ended, after the loss of a disk.

@@ -36,7 +36,7 @@ from sim.invariants.leftovers import Leftovers
 from sim.invariants.letters import had_mail
 from sim.invariants.packets import count_packets
 from sim.invariants.sky import check_versions_spread
-from sim.invariants.stuck_jobs import jobs_awaiting_room, jobs_without_second_holder
+from sim.invariants.stuck_jobs import jobs_awaiting_room
 from sim.invariants.survival import JobSurvival
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import LetterOutcome
@@ -79,20 +79,12 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
     without_majority = survival.jobs_without_majority()
     without_majority |= survival.followers_of(without_majority)
     without_room = set(jobs_awaiting_room(simulator, recorder))
-    without_holder = {log.job for log in jobs_without_second_holder(simulator, recorder)}
-    without_holder |= survival.followers_of(without_holder)
     for log in recorder.jobs.values():
-        if waive(reached, Waiver.NO_SECOND_HOLDER, log.job in without_holder):
-            continue
         if log.reports["accepted"]:
             has_majority = log.job not in without_majority
             survival.check(log, has_majority=has_majority, has_room=log.job not in without_room)
-    stuck = {
-        Waiver.LOST_MAJORITY: without_majority,
-        Waiver.FULL_DISK: without_room,
-        Waiver.NO_SECOND_HOLDER: without_holder,
-    }
-    leftovers = Leftovers(simulator, reached, {why: jobs for why, jobs in stuck.items() if jobs})
+    stuck = {Waiver.LOST_MAJORITY: without_majority, Waiver.FULL_DISK: without_room}
+    leftovers = Leftovers(simulator, reached, stuck)
     for host in living_hosts(simulator):
         leftovers.check(host)
         check_running_sums(host)

@@ -1,4 +1,4 @@
-"""The jobs that cannot end, for want of guardians, room or holders, and their blobs and packets."""
+"""The jobs that cannot end, for want of guardians or of room, and their blobs and packets."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.node.node import Node
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
-from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, JobStatus, Phase
+from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.forward import Packet
 from protocols.guard import NodeHeartbeat, NodeHeartbeatReply
@@ -19,7 +19,7 @@ from protocols.types import Cid, JobId
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 from sim.invariants.encryption import plain_text_of
-from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
+from sim.outcomes.recorder import OutcomeRecorder, job_view
 
 WORKING_KINDS = (
     OwnerKind.JOB,
@@ -67,27 +67,6 @@ def _has_room(host: Host, sizes: dict[Cid, int]) -> bool:
     stored = {cid: size for cid in kept if (size := host.blobs.size(cid))}
     needed = sum(map(ledger.space_for, (1, *(stored | sizes).values())))
     return needed <= ledger.bytes_max
-
-
-def jobs_without_second_holder(simulator: Simulator, recorder: OutcomeRecorder) -> list[JobLog]:
-    """Return the jobs that need two copies, if permanent losses have left no operator two nodes.
-
-    Such a job still owes a result, and is either running or has failed with `NO_SECOND_HOLDER`.
-    """
-    gone = simulator.gone_names()
-    hosts = [host for host in simulator.hosts.values() if host.name not in gone]
-    operators = {host.node.trust.operator_of(host.id) for host in hosts if host.node}
-    if not gone or len(operators) < len(hosts):
-        return []
-    found = []
-    for log in recorder.jobs.values():
-        view = log.removal.view if log.removal else job_view(hosts, log.job, log.node)
-        if view is None or view.row.spec.publish_copies != 2:
-            continue
-        is_stuck = view.row.status is JobStatus.RUNNING or view.row.code == NO_SECOND_HOLDER
-        if is_stuck and any(view.rows[i].phase is not Phase.DELIVERED for i in view.result_shards):
-            found.append(log)
-    return found
 
 
 class StuckJobs:

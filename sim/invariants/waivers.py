@@ -89,12 +89,6 @@ class Waiver(StrEnum):
     end, or the rest of the node's store is smaller than one result. For an ordinary job, the data
     that users keep leaves its sink no room for a result, or too few nodes have room for its files.
     """
-    NO_SECOND_HOLDER = "no-second-holder"
-    """A job with `publish_copies = 2` fails with `no-second-holder`, or waits with its followers.
-
-    The waiver applies only if a node is gone for good, no operator has two nodes left, and a result
-    of the job is undelivered.
-    """
     DAMAGED_BLOB = "damaged-blob"
     """A run starts without a blob, a job fails with `blob-damaged`, or a result has no blob at its
     sink.

@@ -47,7 +47,6 @@ FINDINGS = {
     "renewal-through-a-drained-station": "A lease outlasts a pass over a drained relay.",
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
-    "one-node-left-for-each-operator": "A job may wait if nobody can keep its second copy.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
     "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",

@@ -158,7 +158,9 @@ def test_the_chart_of_a_thousand_nodes_is_bounded():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("seed", "keeps_a_pair"), [(1_814_273, False), (1_249_550, True)])
+@pytest.mark.parametrize(
+    ("seed", "keeps_a_pair"), [(1_214_819, False), (1_814_273, False), (1_249_550, True)]
+)
 def test_jobs_ask_for_two_copies_only_if_an_operator_keeps_two_nodes(seed, keeps_a_pair):
     jobs = generate_scenario(seed).scenario.jobs
     assert any(job.publish_copies == 2 for job in jobs) == keeps_a_pair

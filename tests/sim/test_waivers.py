@@ -26,7 +26,7 @@ from sim.fuzz.shrinker import count_components
 from sim.fuzz.topologies import generate_topology
 from sim.invariants import liveness
 from sim.invariants.invariant import Violation
-from sim.invariants.stuck_jobs import StuckJobs, jobs_without_second_holder
+from sim.invariants.stuck_jobs import StuckJobs
 from sim.invariants.survival import is_run_of
 from sim.invariants.waivers import Waiver, waivers_in
 from sim.world import World
@@ -71,24 +71,6 @@ def test_a_job_without_a_majority_uses_a_waiver() -> None:
     world.destroy("a")
     world.destroy("b")
     assert waivers_after_recovery(world) == {Waiver.LOST_MAJORITY}
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("lose", "name", "copies", "is_excused"),
-    [
-        (World.destroy, "c", 2, True),
-        (World.destroy, "c", 1, False),
-        (World.destroy, "b", 2, False),
-        (World.kill, "c", 2, False),
-    ],
-)
-def test_two_copies_are_excused_only_if_no_operator_has_two_nodes(lose, name, copies, is_excused):
-    world = full_mesh(operators=2)  # Nodes a and c have the same operator.
-    world.submit("a", spec_of(world, "a", publish="p", publish_copies=copies))
-    world.run_for(2 * SECOND)
-    lose(world, name)
-    assert bool(jobs_without_second_holder(world, world.recorder)) is is_excused
 
 
 def test_a_falsified_child_counts_only_for_its_own_parent() -> None:
