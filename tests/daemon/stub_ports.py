@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from meshd.core import (
-    RunShard,
-)
+from meshd.core import RunShard
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.node.node import Node, NodeConfig
 from protocols.types import SECOND, Instant, LinkId, NodeId
