@@ -377,7 +377,8 @@ class StageInputs(Invariant):
         reports = step.effects if ReportJob in step.results else ()
         for report in reports:
             if isinstance(report, ReportJob) and report.what == "adopted":
-                self._adopted(host, jobs[report.job], report)
+                if report.job in jobs:  # A later message of the same frame may depose the leader.
+                    self._adopted(host, jobs[report.job], report)
             elif isinstance(report, ReportJob) and report.what in ("offered", "held", "finished"):
                 self._unanswered.pop((host.id, report.job, report.shard), None)
             elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):

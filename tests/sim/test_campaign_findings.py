@@ -47,6 +47,7 @@ FINDINGS = {
     "renewal-through-a-drained-station": "A lease outlasts a pass over a drained relay.",
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
+    "adoption-and-handover-in-one-frame": "A leader may adopt a run just before it steps down.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
     "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",

@@ -103,6 +103,15 @@ def test_every_refusal_has_a_code(checkers: InvariantChecker, host: Host):
         checkers.on_effect(host, ReportJob(JobId("j"), "failed"))
 
 
+def test_one_event_may_adopt_a_run_and_hand_its_job_over():
+    world = cabled("ab")
+    world.run_for(SECOND)
+    job = JobId("j")
+    reports = [ReportJob(job, "adopted", 3, NodeId("b")), ReportJob(job, "handed-over")]
+    world.checker.after_event(world.host("a"), TimerFired(), reports)
+    assert not world.checker.reached["work was adopted after a gap"]
+
+
 def test_a_shard_is_delivered_once_and_a_job_ends_once(checkers: InvariantChecker, host: Host):
     delivered = ReportJob(JobId("j"), "delivered", 3)
     ended = ReportJob(JobId("j"), "completed")
