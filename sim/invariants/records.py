@@ -8,7 +8,7 @@ from functools import lru_cache
 import msgspec
 
 import protocols
-from meshd.core import Effect, ElementsReceived, Note, SendFrame, Started
+from meshd.core import Effect, ElementsReceived, FrameReceived, Note, SendFrame, Started
 from meshd.core.roster import decode_entry
 from meshd.network.gossip.gossip import SEQUENCE_ROW
 from protocols import gossip as wire
@@ -149,7 +149,9 @@ class RecordAuthorization(Invariant):
                 for said in map(decode_entry, records):
                     self._check_statement(host, said.tag, said.statement, step.local_time)
             case Hello(node=node, certificate=sealed):
-                if host.node.neighbours.ready_link(node) is not None:
+                # A refusal closes only this link. An older one may outlast a jump of the clock.
+                assert isinstance(step.event, FrameReceived)
+                if step.event.link in {each.link for each in host.node.neighbours.view()}:
                     certificate = self._certificate(host, node, sealed)
                     holds = certificate is not None and _holds(certificate, step.local_time)
                     require(holds, "a neighbour's certificate is valid", host.name, node)

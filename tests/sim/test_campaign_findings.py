@@ -17,6 +17,7 @@ FINDINGS = {
     "rollback-after-a-removal": "A job that returns without its files may fail.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
+    "second-link-under-a-wrong-date": "A refused handshake leaves an older link open.",
     "job-from-a-wrong-date": "A job gets no guardian that takes it for expired.",
     "removal-lost-with-its-home": "Any guardian dismisses one that missed a removal.",
     "removed-job-back-at-its-home": "A job that all others have deleted may be stuck.",
