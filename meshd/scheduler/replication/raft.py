@@ -427,10 +427,14 @@ class RaftNode:
         while self._leader is not None and (self.is_committed or self.hard_state.held.version == 0):
             self._dismiss(output, self._removed)
             self._removed = ()
-            changes = self._pending or self._next_members or self.hard_state.before
-            is_awaited = self.admission.needs_newer_state(self.followers, self.hard_state)
+            state = self.hard_state
+            changes = self._pending or self._next_members or state.before
+            is_awaited = self.admission.needs_newer_state(self.followers, state)
             if END_KEY in self.rows or not (changes or is_awaited):
                 return
+            has_quorum = state.is_majority({self.me, *self._leader.holders(state.held)})
+            if END_KEY in self._pending and not (self.has_blobs or has_quorum or is_awaited):
+                return  # Missing files suggest a rollback, so followers may hold another end.
             self._change_members()
             rows = self._pending
             self._pending = {}
@@ -530,9 +534,9 @@ class RaftNode:
             self._advance(output, now)
             if self.admission.needs_roll_call(self.followers, self.hard_state):
                 self._write({}, output, now)
-        self.hard_state = self.admission.admit(
-            self.followers, self.hard_state, self.is_job_ended, now
-        )
+        elif END_KEY in self._pending:
+            self._advance(output, now)
+        self.hard_state = self.admission.admit(followers, self.hard_state, self.is_job_ended, now)
         self._send_due(output, now)
 
     def _dismiss(self, output: RaftOutput, nodes: tuple[NodeId, ...]) -> None:

@@ -180,6 +180,27 @@ def test_a_leader_restarted_on_an_old_disk_copy_catches_up(key: str) -> None:
     assert key in rows[0] and rows[0] == rows[1] == rows[2]
 
 
+@pytest.mark.parametrize("has_completed", [True, False])
+def test_a_restarted_leader_without_files_fails_only_an_unfinished_job(has_completed: bool) -> None:
+    cluster = replicated_cluster()
+    propose(cluster, "a", "shard 1")
+    cluster.run(5)
+    leader = cluster.raft_of("a")
+    state = leader.hard_state
+    rows = dict(leader.rows)
+    if has_completed:
+        propose(cluster, "a", END_KEY)
+        cluster.run(5)
+    end = leader.rows.get(END_KEY, b"failed")
+    cluster.crash("a")
+    leader = cluster.start("a")
+    leader.restore(state, rows, cluster.now)
+    leader.has_blobs = False
+    assert not leader.propose({END_KEY: b"failed"}, cluster.now).rows
+    cluster.run(30)
+    assert [cluster.raft_of(node).rows[END_KEY] for node in "abc"] == [end] * 3
+
+
 def test_a_new_leader_commits_inherited_rows_before_they_count() -> None:
     cluster = replicated_cluster("abcde")
     cluster.faults.cut_off = frozenset({NodeId("a"), NodeId("b")})
