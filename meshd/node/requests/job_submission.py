@@ -50,8 +50,6 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     name = JobId(request.job) if request.is_named else None
     check_job_id(name)
     spec = decode_spec(request.spec)
-    pins = context.node.blobs.pins
-    pinned = [cid for cid in dict.fromkeys(spec.cids) if cid in pins]
     earlier = named_jobs(context, name, spec.reuse, spec.outputs_of)
     is_ready = False
     while not is_ready:  # A job may be archived while the decision is awaited.
@@ -71,7 +69,8 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     if needs_one_accelerator(spec):
         spec = replace(spec, accelerator=common_accelerator(context, spec, nodes))
     context.facts.check_store()
-    check_blobs([cid for cid in pinned if cid not in pins])  # These were released during the wait.
+    # A blob may have been released since the host gathered its facts.
+    check_blobs([cid for cid in dict.fromkeys(spec.cids) if cid not in context.node.blobs.pins])
     event = _submission(context, request, spec)
     yield from accept(context, event.job, request.job, event, request.strict_s)
     warnings = release_warnings(context, spec) + waits

@@ -80,6 +80,15 @@ async def test_a_retry_is_refused_if_a_cancellation_has_just_released_its_files(
     assert getattr(answer, "code", "ok") == "blob-missing"
 
 
+async def test_a_submission_is_refused_if_a_cancellation_has_just_released_its_files(mesh):
+    shard = ShardSpec(input=mesh.world.store("a", b"input"), command=("sleep", "50"))
+    await cancelled(mesh, shards=(shard,))
+    await mesh.until(lambda: shard.input not in mesh.node("a").blobs.pins)
+    spec = msgspec.msgpack.encode(spec_of(shards=(shard,)))
+    (answer,) = await at_once(mesh, JobSubmission("y", spec))
+    assert getattr(answer, "code", "ok") == "blob-missing"
+
+
 async def test_a_retry_and_a_removal_do_not_both_succeed(mesh):
     await cancelled(mesh, sink=mesh.id_of("b"))
     answers = await at_once(mesh, JobRetry("x"), JobDeletion("x"))
