@@ -201,7 +201,8 @@ class Router(ABC):
         self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
         self._retired: tuple[RetiredSite, ...] = ()
         self._pass_reports = PassReports(me)
-        self._corrections: tuple[Correction, ...] = ()
+        self.corrections: tuple[Correction, ...] = ()
+        """The reported deviations of passes that `corrected_plan` applies."""
         self._node_index: NodeIndex | None = None
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
@@ -254,7 +255,7 @@ class Router(ABC):
                 self._on_other_event(event)
                 return []
         self._node_index = None
-        self._corrections = self._pass_reports.corrections(self.directory)
+        self.corrections = self._pass_reports.corrections(self.directory)
         changed = self._routes_changed()
         return stored + self._review_departures(now) + changed
 
@@ -306,10 +307,10 @@ class Router(ABC):
         return self._links_changed(author, state.standing)
 
     def _passes_reported(self, author: NodeId, report: PassReport, now: Instant) -> list[Effect]:
-        before = self._corrections
+        before = self.corrections
         self._pass_reports.update(author, report, now)
-        self._corrections = self._pass_reports.corrections(self.directory)
-        return [] if self._corrections == before else self._routes_changed()
+        self.corrections = self._pass_reports.corrections(self.directory)
+        return [] if self.corrections == before else self._routes_changed()
 
     def _learn(self, member: Member, now: Instant) -> bool:
         """Record a node's presence, and return whether it changes the node's details or site."""
@@ -425,9 +426,9 @@ class Router(ABC):
     @property
     def corrected_plan(self) -> ContactPlan | None:
         """The plan that routes follow: `plan`, with the passes as their ends have reported them."""
-        if self.plan is None or not self._corrections:
+        if self.plan is None or not self.corrections:
             return self.plan
-        return corrected(self.plan, self._corrections, self.node_index.absent)
+        return corrected(self.plan, self.corrections, self.node_index.absent)
 
     @property
     def ruled_plan(self) -> ContactPlan | None:
@@ -437,7 +438,7 @@ class Router(ABC):
     @property
     def has_failures(self) -> bool:
         """Whether routes avoid a node that is gone, or a link differs from the plan."""
-        return bool(self.directory.gone or self._corrections or self._down_links())
+        return bool(self.directory.gone or self.corrections or self._down_links())
 
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
