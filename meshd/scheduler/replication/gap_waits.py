@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from meshd.scheduler.replication.state import HardState
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 RECHECK_NS = 30 * SECOND
@@ -41,6 +42,8 @@ class GapWaits:
         self.grace_ns = grace_ns
         self._overdue_at: dict[NodeId, Instant] = {}
         """The time at which each leader's silence first lacked a gap that explains it."""
+        self._requested_terms: dict[NodeId, int] = {}
+        """The term for which each node last requested a vote or a pre-vote."""
         self._gap_ns = gap_ns
         self._is_planned = is_planned
         self._until: dict[NodeId, Instant] = {}
@@ -66,6 +69,13 @@ class GapWaits:
     def on_heard(self, node: NodeId) -> None:
         self._until.pop(node, None)
         self._overdue_at.pop(node, None)
+
+    def on_vote_request(self, node: NodeId, term: int) -> None:
+        self._requested_terms[node] = term
+
+    def has_resigned(self, leader: NodeId, state: HardState) -> bool:
+        """Return whether a leader runs for a later term, so that no heartbeat is worth a wait."""
+        return self._requested_terms.get(leader, 0) > state.term
 
     def grace_end(self, node: NodeId, now: Instant) -> Instant:
         """Return until when to wait for the report of a gap towards a silent node, or 0."""

@@ -345,6 +345,7 @@ class RaftNode:
             case AppendReply():
                 self._on_append_reply(source, message, output, now)
             case RequestVote():
+                self.gaps.on_vote_request(source, message.term)
                 self._on_vote_request(source, message, output, now)
             case VoteReply():
                 self._on_vote(source, message, output, now)
@@ -676,7 +677,7 @@ class RaftNode:
         A gap that outlasts the job's deadline is no excuse, since waiting would fail the job.
         """
         leader = self.hard_state.voice
-        if leader is None or leader == self.me:
+        if leader is None or leader == self.me or self.gaps.has_resigned(leader, self.hard_state):
             return 0
         gap_end = self.gaps.recent_gap_end(leader, self.pace.stretch(ELECTION_TIMEOUT_NS), now)
         if not gap_end:

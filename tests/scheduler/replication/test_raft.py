@@ -180,6 +180,20 @@ def test_a_leader_restarted_on_an_old_disk_copy_catches_up(key: str) -> None:
     assert key in rows[0] and rows[0] == rows[1] == rows[2]
 
 
+def test_followers_give_no_grace_to_a_leader_that_asks_for_votes() -> None:
+    cluster = replicated_cluster()
+    old = dict(cluster.nodes[NodeId("a")].disk)
+    propose(cluster, "a", "shard 1")
+    cluster.run(5)
+    for node in "bc":
+        cluster.raft_of(node).gaps = GapWaits(grace_ns=lambda node, at: MINUTE)
+    cluster.crash("a")
+    cluster.nodes[NodeId("a")].disk = old
+    cluster.start("a")
+    cluster.run(50)
+    assert "shard 1" in cluster.raft_of("a").rows
+
+
 @pytest.mark.parametrize("has_completed", [True, False])
 def test_a_restarted_leader_without_files_fails_only_an_unfinished_job(has_completed: bool) -> None:
     cluster = replicated_cluster()
