@@ -5,7 +5,7 @@ The node checks each request. The client also notes what the invariants need to 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -124,17 +124,18 @@ class _RemovalWatcher(RequestWatcher):
         self._world = world
         self._log = log
         self._states: list[tuple[JobLog, JobRemoval | None]] = []
+        self._has_results = False
         self._is_done = False
 
     def before_event(self, host: Host) -> None:
         if self._is_done:
             return
-        recorder = self._world.recorder
+        results = host.node.scheduler.removals.results(self._log.job) if host.node else []
+        self._has_results = any(row.scheduler == self._log.node for row in results)
         latest = _latest_attempt(host, self._log)
         # A restored origin may lack the record of an earlier attempt that its guardians have.
         names = list(attempt_ids(self._log.job))[: attempt_number(latest)] if latest else []
-        logs = (recorder.jobs.get(recorder.job_key(name, host.id)) for name in names)
-        self._states = [(log, self._last_state(host, log.job)) for log in logs if log]
+        self._states = [(log, self._last_state(host, log.job)) for log in self._logs(host, names)]
 
     def on_performed(self, host: Host, event: Event) -> None:
         if isinstance(event, JobForgotten):
@@ -142,6 +143,14 @@ class _RemovalWatcher(RequestWatcher):
             for log, removal in self._states:
                 log.is_removed = True
                 log.removal = removal or log.removal
+            if self._has_results:  # An origin that was replaced as a guardian has nothing else.
+                for log in self._logs(host, attempt_ids(self._log.job)):
+                    log.results_removed_at = host.id
+
+    def _logs(self, host: Host, attempts: Iterable[JobId]) -> list[JobLog]:
+        recorder = self._world.recorder
+        logs = (recorder.jobs.get(recorder.job_key(name, host.id)) for name in attempts)
+        return [log for log in logs if log]
 
     def _last_state(self, host: Host, job: JobId) -> JobRemoval | None:
         world = self._world

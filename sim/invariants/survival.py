@@ -263,7 +263,7 @@ class JobSurvival:
                 self._reached, Waiver.UNVERIFIED_RESULT, shard.index in unchecked
             )
             require(is_right, "a result is correct for its inputs", view.job, shard)
-            if log.removal is None:
+            if log.removal is None and log.results_removed_at != view.sink:
                 self._check_stored(view, shard.index, expected, shard.index in unchecked)
 
     def _check_stored(self, view: JobView, shard: int, expected: Cid, is_unchecked: bool) -> None:

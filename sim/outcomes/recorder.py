@@ -355,6 +355,8 @@ class JobLog:
     is_removed: bool = False
     """Whether a client has removed the job. `removal` is None if no running node had its record."""
     removal: JobRemoval | None = None
+    results_removed_at: NodeId | None = None
+    """The sink at which a client has deleted the job's results, even if its record remains."""
     sink: str = ""
     """Name of the node to which the job's results were to go when it was submitted."""
     expected: dict[int, Instant] = field(default_factory=dict)
