@@ -12,6 +12,7 @@ FINDINGS = {
     "copy-unknown-to-a-new-coordinator": "A coordinator looks for copies of a lost input.",
     "pipeline-fails-in-one-parcel": "A start is not judged by a lease that ends after it.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
+    "resigned-leader-behind-passes": "Followers do not wait for a leader that asks for votes.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
     "removal-at-a-replaced-origin": "A user may delete results at a sink without the job's record.",
