@@ -13,6 +13,7 @@ FINDINGS = {
     "pipeline-fails-in-one-parcel": "A start is not judged by a lease that ends after it.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "resigned-leader-behind-passes": "Followers do not wait for a leader that asks for votes.",
+    "abandoned-learner-between-gaps": "A gap does not restart the whole wait of a learner.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
     "removal-at-a-replaced-origin": "A user may delete results at a sink without the job's record.",

@@ -370,7 +370,7 @@ class RaftNode:
         """Handle an expired timer.
 
         A leader sends the appends and heartbeats that are due, a voting follower starts an
-        election, and an abandoned learner deletes its copy of the record.
+        election, and an abandoned learner deletes its copy. A gap does not restart `LEARNER_NS`.
         """
         output = RaftOutput()
         due = self.next_deadline()
@@ -386,7 +386,7 @@ class RaftNode:
                 self._persist(output)
             self._send_due(output, now)
         elif (excused_until := self._leader_excused_until(now)) > now:
-            self.election_at = min(excused_until, now + RECHECK_NS)
+            self.election_at += min(excused_until, now + RECHECK_NS) - due
         elif self.me not in self.hard_state.voters:
             self._forget(output)
         else:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.scheduler.replication.gap_waits import GapWaits
 from protocols.guard import MemberRemoved, RequestVote
+from protocols.types import SECOND
 from tests.scheduler.replication.raft_member import (
     HELD,
     JOB,
@@ -112,6 +114,18 @@ def test_the_acknowledgement_of_a_learner_commits_nothing() -> None:
 def test_a_learner_starts_no_election() -> None:
     """Section 6, non-voting members."""
     assert Member(members=nodes("bcd")).time_out().messages == []
+
+
+def test_an_abandoned_learner_gives_up_between_two_gaps() -> None:
+    a = Member(members=nodes("bcd"), voice="b")
+    due = a.raft.next_deadline()
+    gap_ns = 10 * SECOND
+    period_ns = 40 * SECOND
+    a.raft.gaps = GapWaits(lambda node, at: max(0, gap_ns - (at - due) % period_ns))
+    a.time_out()
+    assert a.raft.rows
+    a.time_out()
+    assert not a.raft.rows
 
 
 def test_a_learner_has_caught_up_only_with_the_files() -> None:
