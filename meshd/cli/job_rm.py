@@ -95,4 +95,9 @@ def _describe(answer: dict[str, Any]) -> str:
         text += f"; outputs stay on other operators' nodes: {', '.join(others)}"
     if answer["pending"]:
         text += f"; not yet confirmed by {', '.join(answer['pending'])}"
+    if answer.get("record_may_remain"):
+        text += (
+            "; its guardians may still have the job, because they replaced this node: "
+            "remove it on the node that took it over too"
+        )
     return text

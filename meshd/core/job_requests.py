@@ -119,6 +119,8 @@ class DeletedJob(msgspec.Struct, frozen=True):
     """The nodes that were told to remove the job's published outputs."""
     outputs_kept_by: tuple[NodeId, ...] = ()
     """The holders of outputs that belong to other operators, and so keep them."""
+    record_may_remain: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether this node accepted the job, but no longer knows its guardians."""
 
 
 class JobsDeleted(RequestResult, frozen=True, tag="JobsDeleted"):

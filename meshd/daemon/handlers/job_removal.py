@@ -47,6 +47,7 @@ class JobRemovalApi:
                 pending=sorted(map(name_of, each.pending)),
                 output_holders=sorted(map(name_of, each.output_holders)),
                 outputs_kept_by=sorted(map(name_of, each.outputs_kept_by)),
+                record_may_remain=each.record_may_remain is True,
             )
             for each in result.jobs
         ]

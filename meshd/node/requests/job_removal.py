@@ -22,7 +22,7 @@ from meshd.node.requests.job_lookup import find_results, user_of_job
 from meshd.node.requests.job_ownership import check_own, operator_refusal
 from meshd.node.requests.job_references import check_whole_id
 from meshd.node.requests.procedure import PAUSE, Procedure, WaitUntil
-from meshd.scheduler.jobs.attempts import first_id, output_folder
+from meshd.scheduler.jobs.attempts import attempt_ids, first_id, output_folder
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.removals import OutputsIn
@@ -64,6 +64,8 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
         return (yield from _confirmed(context, [removal]))
     if view is None or not removals.is_in_charge(job):
         message = f"this node neither accepted nor leads {_name(context, job)}"
+        if context.node.scheduler.has_departed(job):
+            message = f"this node was replaced as a guardian of {_name(context, job)}"
         advice = f"remove its outputs on {_latest_home(context, job)}"
         raise MeshError("not-leading", f"{message}; {advice}")
     return (yield from _remove_with_outputs(context, job, folder, removals.output_holders(job)))
@@ -140,6 +142,8 @@ def _forget(context: RequestContext, job: JobId, folder: str = "") -> Procedure[
     rows = context.node.scheduler.removals.results(job)
     sizes = {cid: context.node.blobs.pins.sizes.get(cid, 0) for row in rows for cid in row.cids}
     deleted = DeletedJob(job, _name(context, job), len(rows), sum(sizes.values()))
+    if any(map(context.node.scheduler.has_departed, attempt_ids(job))):
+        deleted = replace(deleted, record_may_remain=True)
     yield JobForgotten(
         job, everywhere=True, user=context.caller.user, outputs=bool(folder) or UNSET
     )

@@ -420,6 +420,10 @@ class RemovedJob(msgspec.Struct):
     """Names of the nodes that are told to remove the job's published outputs."""
     outputs_kept_by: list[str] = []
     """Names of other operators' nodes, whose copies of the outputs only they can remove."""
+    record_may_remain: bool = False
+    """Whether this node accepted the job but was replaced as a guardian. It cannot tell the
+    current guardians, so remove the job on the node that took it over too.
+    """
 
 
 class JobLogLine(msgspec.Struct):
