@@ -11,6 +11,7 @@ FINDINGS = {
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "copy-unknown-to-a-new-coordinator": "A coordinator looks for copies of a lost input.",
     "pipeline-fails-in-one-parcel": "A start is not judged by a lease that ends after it.",
+    "loop-during-route-changes": "A brief loop does not park a packet for minutes.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "resigned-leader-behind-passes": "Followers do not wait for a leader that asks for votes.",
     "abandoned-learner-between-gaps": "A gap does not restart the whole wait of a learner.",

@@ -118,6 +118,9 @@ LINK_NEWS_NS = 2 * SECOND
 After that, packets no longer need to carry the link in their own list of dead links.
 """
 
+LOOP_WAIT_NS = 32 * SECOND
+"""Time by which a looping packet's backoff may exceed the time since it first reached this node."""
+
 RETURNS_MAX = 3
 """Number of times a packet turns back to a visited node before it pauses for routes to converge.
 
@@ -702,11 +705,13 @@ class Forwarder:
 
         If the packet carries dead-link marks, those links may recover long before the contact. The
         marks are then cleared and the packet is rerouted earlier, after a delay that doubles with
-        each of its visits to this node.
+        each of its visits to this node. Route changes cut these waits short, so many visits may
+        fall into a few seconds. The time since the first visit therefore limits the delay.
         """
         packet = custody.packet
-        visits = sum(hop.node == self._me for hop in packet.hops)
-        news_at = now + Backoff(LINK_NEWS_NS).delay_ns(visits)
+        visits = [hop.arrived_at for hop in packet.hops if hop.node == self._me]
+        longest_ns = max(0, now - min(visits, default=now)) + LOOP_WAIT_NS
+        news_at = now + min(Backoff(LINK_NEWS_NS).delay_ns(len(visits)), longest_ns)
         if not packet.dead or news_at >= contact:
             return self._requeue(custody, contact)
         packet = replace(packet, dead=())

@@ -405,3 +405,13 @@ def test_a_node_relays_again_after_its_drain_has_ended() -> None:
     harness.hear(DrainChanged(drained=False))
     harness.get(B, packet(B, D, (B,)))
     assert harness.held == [P]
+
+
+@pytest.mark.parametrize(("looped_s", "wait_s"), [(0, 32), (10, 42)])
+def test_many_quick_returns_do_not_park_a_packet_for_minutes(looped_s: int, wait_s: int) -> None:
+    harness = ForwarderHarness(A, [*LINE, (0, 3, T0 + 400 * SECOND, END)])
+    harness.link(B)
+    now = T0 + looped_s * SECOND
+    harness.get(B, packet(source=C, to=D, hops=(C, *(A, B) * 7)), now)
+    assert harness.wake()[0] == now + wait_s * SECOND
+    assert [custody.sent_to for custody in harness.forwarder.view()] == [B]
