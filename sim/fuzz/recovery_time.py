@@ -24,8 +24,9 @@ from msgspec.structs import replace
 from meshd.base.units import parse_duration
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
+from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND
-from sim.scenario.actions import Destroy, Revoke, Serve, Submit, Wipe
+from sim.scenario.actions import Destroy, Falsify, Revoke, Serve, Standing, Submit, Wipe
 from sim.scenario.craft import craft_of
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
@@ -58,7 +59,7 @@ def recovery_s(scenario: Scenario) -> int:
     """
     depth = max(map(_depth, scenario.jobs), default=1)
     gaps_s = EXCHANGES * depth * _longest_gap_s(scenario)
-    return ceil(RECOVERY_S + _loss_s(scenario) + _work_s(scenario) + gaps_s)
+    return ceil(RECOVERY_S + _loss_s(scenario) + _penalty_s(scenario) + _work_s(scenario) + gaps_s)
 
 
 def fleet_recovery_s(sizes: Iterable[tuple[int, int]], orbit_s: int, spare_orbits: int = 0) -> int:
@@ -87,6 +88,17 @@ def _loss_s(scenario: Scenario) -> float:
     awaits_witness = Destroy in kinds and scenario.constellation and scenario.link.isl != "lattice"
     passes_ns = 2 * PASS_TOLERANCE_NS if Destroy in kinds and scenario.contacts else 0
     return (LOST_NS + (OVERTIME_MAX_NS if awaits_witness else passes_ns)) / SECOND
+
+
+def _penalty_s(scenario: Scenario) -> float:
+    """Return the time for which a standing job may wait for a node that has been outvoted.
+
+    Its files cannot be processed elsewhere, and each verified shard may lengthen the penalty.
+    """
+    verified = sum(job.shards * job.stages for job in scenario.jobs if job.verify != "none")
+    if not verified or not {Falsify, Standing} <= set(map(type, scenario.timeline)):
+        return 0
+    return PENALTY_BACKOFF.delay_ns(min(verified, WRONG_MAX) - 1) / SECOND
 
 
 def _work_s(scenario: Scenario) -> float:

@@ -13,7 +13,7 @@ from sim.fuzz.seed_run import run_scenario, run_seed
 from sim.invariants import overtime
 from sim.invariants.invariant import require
 from sim.invariants.overtime import IN_OVERTIME
-from sim.scenario.actions import Destroy, Submit
+from sim.scenario.actions import Destroy, Falsify, Standing, Submit
 from sim.scenario.files import parse_scenario, to_toml
 from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
 from tests.stored_scenarios import REGRESSIONS, StoredScenario, violation_in
@@ -49,6 +49,18 @@ def test_the_time_follows_from_work_speeds_losses_and_gaps():
     lost = {"jobs": (), "timeline": (Destroy(nodes=("b",)),)}
     assert added_s(cables=(), contacts=passes, **lost) == 120 + 4 * 15 + 2 * 180
     assert added_s(jobs=(), constellation="iridium", timeline=(Destroy(nodes=("b",)),)) == 120 + 540
+
+
+def test_a_standing_job_may_wait_for_the_penalty_of_an_outvoted_node():
+    def added_s(verify: str, *timeline) -> int:
+        scenario = replace(BUSY, jobs=(replace(JOB, shards=3, verify=verify),))
+        return recovery_s(replace(scenario, timeline=timeline)) - recovery_s(scenario)
+
+    standing = Standing(source="a", on=("b",), name="filter")
+    falsify = Falsify(nodes=("b",))
+    assert added_s("dup", standing, falsify) == 16 * 60
+    assert added_s("none", standing, falsify) == 0
+    assert added_s("dup", standing) == added_s("dup", falsify) == 0
 
 
 @pytest.mark.long
@@ -94,7 +106,7 @@ def test_overtime_that_cannot_be_used_is_refused(within, extra, advice):
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.parametrize("name", ["slow-nodes", "lost-node", "gaps"])
+@pytest.mark.parametrize("name", ["slow-nodes", "lost-node", "gaps", "outvoted-node"])
 def test_a_scenario_that_outlasts_a_fixed_time_recovers_in_the_derived_time(name):
     stored = StoredScenario.from_file(REGRESSIONS / f"recovery-with-{name}.toml")
     assert run_scenario(with_recovery_time(stored.scenario), stored.seed).details == ""
