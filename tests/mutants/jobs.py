@@ -27,8 +27,8 @@ from tests.mutants.registry import mutant
 
 @mutant("a job is acknowledged before it is on disk", JobCoordinator, "submit")
 def acknowledge_before_commit(original):
-    def submit(self, event, now):
-        effects = original(self, event, now)
+    def submit(self, *arguments, **keywords):
+        effects = original(self, *arguments, **keywords)
         return sorted(effects, key=lambda e: not isinstance(e, ReportJob))
 
     return submit
