@@ -5,7 +5,8 @@ owner adds a key, builds the message when the key is due, and removes the key wh
 The queue stores nothing, so the owner adds its keys again after a restart.
 
 A timeout counts from the predicted arrival of the answer, so a gap in contact costs one packet.
-When an awaited node returns, the rest of the backoff is skipped, subject to flap damping.
+When an awaited node returns, the rest of the backoff is skipped, subject to flap damping. So is
+the wait for a later contact, if a failure had forced it and an earlier route is back.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
 from meshd.core import Effect, Event, LinkReady, RoutesChanged, StatementAccepted
 from meshd.network.courier import Courier, Message
-from meshd.routing.tolerances import PROMPT
+from meshd.routing.tolerances import PROMPT, TRANSFER
 from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
@@ -66,8 +67,11 @@ class RetryQueue(Generic[Key, Message]):
         self._timers = Timers[Key]()
         self.awaited: dict[NodeId, dict[Key, bool]] = {}
         """The keys that wait for each node, each with whether a packet may be on its way."""
-        self._unrouted: dict[NodeId, None] = {}
-        """The awaited nodes that only a change of routes can bring back."""
+        self._unrouted: dict[NodeId, Instant | None] = {}
+        """The awaited nodes that only a change of routes can bring back.
+
+        Each has the predicted time of its answer over a later contact, or None without a route.
+        """
         self._review_at: Instant | None = None
         """The time at which their routes are searched again, or None if no route has changed."""
         self._second_ends_at: Instant = 0
@@ -128,8 +132,7 @@ class RetryQueue(Generic[Key, Message]):
         """Yield the keys that are due. The owner must send, add or remove each of them."""
         if self._review_at is not None and self._review_at <= now:
             self._review_at = None
-            for node in list(self._unrouted):
-                self._on_return(node, now)
+            self._review_routes(now)
         while (at := self.next_deadline()) is not None and at <= now:
             if now >= self._second_ends_at:
                 self._second_ends_at = now + SECOND
@@ -166,9 +169,8 @@ class RetryQueue(Generic[Key, Message]):
                 packet = self._courier.send(node, message, now, retry_at)
                 retry_at += self._courier.queueing_ns(node, len(packet.payload), now)
                 effects.append(packet)
-            if answer_at is None:
-                self._unrouted[node] = None
-            else:
+            self._watch_route(node, answer_at, now)
+            if answer_at is not None:
                 retries.append(retry_at)
         self._timers.set(key, min(retries, default=now + delay_ns))
         return effects
@@ -189,13 +191,30 @@ class RetryQueue(Generic[Key, Message]):
                 # Routes change in bursts, and searches have the same rate limit as tries.
                 self._review_at = now + len(self._unrouted) * SECOND // DUE_PER_SECOND_MAX
 
+    def _watch_route(self, node: NodeId, answer_at: Instant | None, now: Instant) -> None:
+        """Await a change of routes if a node has no route, or a failure puts it behind a gap."""
+        if answer_at is None:
+            self._unrouted[node] = None
+        elif TRANSFER.is_gap(answer_at - now) and not self._router.is_gap_planned(node, now):
+            self._unrouted.setdefault(node, answer_at)
+
+    def _review_routes(self, now: Instant) -> None:
+        """Retry early for the nodes that have a route again, or a much earlier one."""
+        for node, expected_at in list(self._unrouted.items()):
+            if expected_at is None or expected_at <= now:
+                self._on_return(node, now)
+                continue
+            answer_at = self._answer_at(node, now)
+            if answer_at is not None and TRANSFER.is_gap(expected_at - answer_at):
+                self._on_return(node, now)
+
     def _on_return(self, node: NodeId, now: Instant) -> None:
         """Bring a node's keys forward. A packet in custody first gets time to be answered."""
         answer_at = self._answer_at(node, now)
-        if answer_at is None:
-            self._unrouted[node] = None
-            return
         self._unrouted.pop(node, None)
+        self._watch_route(node, answer_at, now)
+        if answer_at is None:
+            return
         stretch = self._router.pace.stretch
         answer_at += stretch(self._backoff.first_ns) + self._courier.queueing_ns(node, 0, now)
         for key, is_on_its_way in self.awaited[node].items():

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from meshd.base.waits import Backoff, Pace
-from meshd.core import JobForgotten, LinkReady
+from meshd.core import JobForgotten, LinkReady, RoutesChanged, VerdictChanged
 from meshd.network.courier import Courier
 from meshd.network.retries import DUE_PER_SECOND_MAX, RetryQueue
 from protocols.codecs import FILE
@@ -60,6 +60,22 @@ def test_a_gap_costs_one_packet_which_gets_time_to_be_answered():
     assert asker.run_for(800 * SECOND) == [0]
     asker.link_up()
     assert asker.run_for(10 * SECOND) == [805]
+
+
+@pytest.mark.parametrize(("verdict", "retry_s"), [("alive", 25), ("gone", 840)])
+def test_a_retry_waits_for_a_later_pass_only_while_its_relay_is_gone(verdict, retry_s):
+    world = planned((0, 1, 0, 900), (1, 2, 0, 900), (0, 2, 805, 900))
+    asker = Asker(world, "n0", "n2")
+    relay = world.host("n1").id
+    asker.queue.add(0, asker.now, timeouts=3)
+    asker.router.handle(VerdictChanged(relay, "gone"), asker.now)
+    assert asker.run_for(10 * SECOND) == [0]
+    asker.queue.on_event(RoutesChanged(), asker.now)
+    assert asker.run_for(10 * SECOND) == []
+
+    asker.router.handle(VerdictChanged(relay, verdict), asker.now)
+    asker.queue.on_event(RoutesChanged(), asker.now)
+    assert asker.run_for(830 * SECOND)[0] == retry_s
 
 
 def test_an_early_retry_does_not_double_the_delay():

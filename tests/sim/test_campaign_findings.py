@@ -18,6 +18,7 @@ FINDINGS = {
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
     "removal-at-a-replaced-origin": "A user may delete results at a sink without the job's record.",
+    "removal-behind-a-paused-relay": "A retry does not await a pass once its relay is back.",
     "rollback-after-a-removal": "A job that returns without its files may fail.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
