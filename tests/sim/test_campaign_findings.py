@@ -14,6 +14,7 @@ FINDINGS = {
     "loop-during-route-changes": "A brief loop does not park a packet for minutes.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
     "resigned-leader-behind-passes": "Followers do not wait for a leader that asks for votes.",
+    "resigned-leader-of-a-restored-guardian": "A readmitted guardian takes the job over.",
     "abandoned-learner-between-gaps": "A gap does not restart the whole wait of a learner.",
     "sink-lost-between-passes": "A sink is replaced once it has missed its passes.",
     "sink-with-a-late-second-witness": "The wait for a sink includes its time as a suspect.",
