@@ -113,3 +113,15 @@ def test_an_offer_whose_answer_was_lost_in_a_break_does_not_run_twice():
     ended_s, steps = finish(world, log)
     assert ended_s == 1500
     assert steps and set(steps) <= {("expired", "s1"), ("adopted", "s1")}
+
+
+def test_an_offer_that_was_lost_with_its_relay_is_retransmitted():
+    passes = [("relay", "s1", 0, 5), ("relay", "s1", 100, 900), ("relay", "s1", 1500, 2000)]
+    world = world_with(passes, passes, cables=[("g", "relay")])
+    log = submit(world)
+    world.run_until(50 * SECOND)
+    world.kill("relay")
+    world.restart("relay")
+    ended_s, steps = finish(world, log)
+    assert steps == []
+    assert ended_s == 100 + 2 * 30 + 300  # Two long leases go by before the run.

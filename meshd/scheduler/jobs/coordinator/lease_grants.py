@@ -87,6 +87,12 @@ FILES_NOT_PASSED = (
 )
 """The log text of a shard that runs on a node which cannot receive passed files."""
 
+RETRANSMIT_AT_OVERDUE = 2
+"""The lease extension at which an unanswered offer is retransmitted, as a relay may have lost it.
+
+A late pass explains the first extension. A node that holds the shard just accepts it again.
+"""
+
 
 class LeaseGrants:
     """Decides which node holds each shard, for all jobs that this node coordinates."""
@@ -402,6 +408,8 @@ class LeaseGrants:
             sent = dataclasses.replace(sent, lifetime_ns=sent.lifetime_ns + backlog_ns)
         job.on_sent(sent.packet, lease.shard)
         event = "offered" if isinstance(lease, Offer) else "adopted"
+        if lease.shard in job.offered_ahead and isinstance(lease, Offer):
+            job.watches[lease.shard].on_offer_sent(lease)
         report = ReportJob(job.name, event, lease.shard, holder)
         return [self._store.keep_shard(job, lease.shard), sent, report]
 
@@ -575,6 +583,9 @@ class LeaseGrants:
         elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
             watch.on_overdue()
             self._set_timer(job, shard, now)
+            is_due = watch.overdue_count == RETRANSMIT_AT_OVERDUE
+            if is_due and watch.unanswered and shard in job.offered_ahead:
+                return [self.messenger.send(holder, watch.unanswered, now)]
         else:
             return self.expire(job, shard, now)
         return []

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from meshd.scheduler.jobs.coordinator.lease_deadline import LEASE_NS
 from meshd.scheduler.jobs.coordinator.setback_table import SetbackHistory
 from meshd.scheduler.placement.forecast import Booking
+from protocols.job import Offer
 from protocols.types import Duration, Instant, NodeId
 
 NO_SETBACKS = SetbackHistory()
@@ -29,6 +30,8 @@ class ShardWatch:
     """Issue time of the holder's presence when the lease was granted or last renewed."""
     overdue_count: int = 0
     """Number of times since then that a pass was taken to have held up the renewal."""
+    unanswered: Offer | None = None
+    """An offer that was sent across a gap, kept for retransmission until it is answered."""
     setbacks: SetbackHistory = NO_SETBACKS
     made_bytes: int = 0
     """Size of the output and the other files of the row's finished run, or 0 if it is unknown."""
@@ -68,6 +71,10 @@ class ShardWatch:
         self.renewed_at = now
         self.presence_at = presence_at
         self.overdue_count = 0
+        self.unanswered = None
+
+    def on_offer_sent(self, offer: Offer) -> None:
+        self.unanswered = offer
 
     def on_overdue(self) -> None:
         self.overdue_count += 1
