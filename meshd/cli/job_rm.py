@@ -34,7 +34,7 @@ Force = Annotated[
     bool,
     typer.Option(
         "--force",
-        help="Delete the incomplete results of the named jobs although this node cannot tell "
+        help="Delete the named jobs, or their incomplete results, although this node cannot tell "
         "whether they have ended. With --outputs, remove outputs whose job has no record here.",
     ),
 ]

@@ -144,9 +144,9 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Run the job again under a new id, and save its results sooner.",
         ),
         "still-running": (
-            "The job has not ended, or its sink cannot tell, so it cannot be removed.",
+            "The job to be removed has not ended, or its sink or a restored node cannot tell.",
             "Wait for it, or cancel it with `meshd job cancel`. If the sink cannot tell, remove it "
-            "on the node that accepted it, or give `--force`.",
+            "on the node that accepted it. If no node can tell, give `--force`.",
         ),
         "job-in-use": (
             "The job is a turn of a service, or a part of a standing job or of a larger job. Or "

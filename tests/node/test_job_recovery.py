@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace as copy_with
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from meshd.core import JobCancelled, JobRetried
+from meshd.core.job_requests import JobDeletion
 from meshd.scheduler.jobs import recovery
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.recovery_state import SOURCES_MAX
@@ -25,6 +27,7 @@ from protocols.recovery import (
     RecordPage,
 )
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
+from sim.engine.requests import ClientRequest, RequestWatcher
 from tests.node.restored_worlds import restore, tell
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.sim import lattice_worlds
@@ -244,3 +247,45 @@ def test_a_publication_in_doubt_is_settled_after_its_maker_is_restored():
     world.run_for(MINUTE)
     assert world.node("b").files.count == 1
     assert not world.node("b").publications.view()
+
+
+def remove(world, job=JOB, **flags):
+    watcher = Mock(RequestWatcher, wraps=RequestWatcher())
+    world.requests.ask(ClientRequest("a", JobDeletion(job, **flags), "a removal"), watcher)
+    world.run_for(8 * SECOND)
+    return watcher.on_answer.call_args.args[0]
+
+
+def cancelled_job():
+    """Return a world with a cancelled job, and its home's backups by the status they show."""
+    world = full_mesh("abc")
+    running = begin(world, estimate_s=40.0)
+    world.inject(world.host("a"), JobCancelled(JOB))
+    world.run_for(2 * SECOND)
+    return world, {"running": running, "cancelled": dict(world.host("a").rows)}
+
+
+@pytest.mark.parametrize("status", ["running", "cancelled"])
+def test_a_removal_spares_a_retry_that_the_backup_lacks(status):
+    world, backups = cancelled_job()
+    world.inject(world.host("a"), JobRetried(JOB))
+    world.run_for(2 * SECOND)
+    restore_alone(world, backups[status])
+    assert remove(world, None).jobs == ()
+    assert remove(world).code == "still-running"
+    world.heal()
+    world.run_for(2 * MINUTE)
+    assert shown(world) == (f"{JOB}~2", "completed")
+    assert len(remove(world).jobs) == 1
+
+
+@pytest.mark.parametrize("status", ["running", "cancelled"])
+def test_a_removal_just_after_a_restore_waits_for_the_answers(status):
+    world, backups = cancelled_job()
+    restore(world, backups[status])
+    assert len(remove(world).jobs) == 1
+
+
+def test_a_forced_removal_needs_no_answers():
+    world, _ = waiting()
+    assert len(remove(world, force=True).jobs) == 1

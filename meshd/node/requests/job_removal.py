@@ -15,6 +15,7 @@ from meshd.core.job_requests import (
     JobsDeleted,
 )
 from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_acceptance import ANSWER_S
 from meshd.node.requests.job_archive import load_job, load_jobs
 from meshd.node.requests.job_following import awaited_refusal, readers_refusal
 from meshd.node.requests.job_inspection import REFRESH_S, inspect_job, lists_have_arrived, referral
@@ -55,6 +56,8 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
     if request.outputs and view:
         check_whole_id(name, view)
     folder = output_folder(view.job, view.row) if view and request.outputs else ""
+    if not request.force and context.node.recovery.may_be_running_at(job):
+        yield WaitUntil(lambda: not context.node.scheduler.recovery.is_inquiring(job), ANSWER_S)
     if view and _needs_inspection(context, job, view, folder):
         yield from inspect_job(context, JobInspection(view.job))
     if error := _refusal(context, job, force=request.force):
@@ -196,6 +199,11 @@ def _refusal(context: RequestContext, job: JobId, *, force: bool) -> MeshError |
         if view.row.spec.publish:
             fallback += f". There, `meshd job rm {job} --outputs --force` deletes its outputs"
         return referral(context, view, "remove", fallback)
+    if not force and (nodes := context.node.recovery.may_be_running_at(job)):
+        names = ", ".join(sorted(map(context.names.name_of, nodes)))
+        message = f"this node was restored, and {name} or a retry may still be running on {names}"
+        advice = "try again once its end is known here, or give --force to delete all its attempts"
+        return MeshError("still-running", f"{message}; {advice}")
     if not force and removals.may_be_running(job, context.clock.now()):
         message = f"{name} may still be running, since only some of its results are here"
         advice = f"remove it on {_latest_home(context, job)}, or give --force to delete them"

@@ -115,6 +115,22 @@ class JobRecovery:
         """Return the blobs that are kept for the retries of "unknown" jobs."""
         return [cid for inquiry in self._inquiries.values() for cid in inquiry.pins]
 
+    def may_be_running_at(self, job: JobId) -> list[NodeId]:
+        """Return the guardians and sinks that may know of an unfinished attempt at a restored job.
+
+        Even a job that has ended in the backup may have been retried since. A node whose release
+        cannot answer is left out.
+        """
+        inquiry = self._inquiries.get(job)
+        view = self._scheduler.latest_attempt(job) if inquiry else None
+        if inquiry is None or view is None or view.row.status is JobStatus.COMPLETED:
+            return []
+        named = {*inquiry.sources, view.row.home, view.row.spec.sink, *view.row.sinks}
+        nodes = {node for node in self._answered if node in named and self._batch(node)}
+        if self._is_unknown(view.job):
+            nodes.update(inquiry.sources)
+        return sorted(nodes.difference(self._router.directory.lacking(abilities.JOB_RECOVERY)))
+
     def next_deadline(self) -> Instant | None:
         if not self._inquiries:
             return None

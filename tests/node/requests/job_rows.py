@@ -535,6 +535,13 @@ async def removal_at_a_follower(mesh):
     return await remove(mesh, at="b")
 
 
+@row("still-running", "x or a retry may still be running on", "ab")
+async def removal_at_a_restored_node(mesh):
+    await cancelled(mesh)
+    mesh.patch(mesh.node("a").recovery, "may_be_running_at", lambda _: [mesh.id_of("b")])
+    return await remove(mesh)
+
+
 @row("still-running", "only some of its results are here", "ab")
 async def removal_of_some_results_at_the_sink(mesh):
     shards = (ShardSpec(command=("true",), weight=0.01), *spec_of().shards)

@@ -394,7 +394,7 @@ class RemoveJobRequest(Request, frozen=True):
     """The options for the removal of a job."""
 
     force: bool = False
-    """Whether to delete incomplete results although this node cannot tell if their job has ended.
+    """Whether to delete a job or its results although this node cannot tell if it has ended.
     A job that is known to be running is still refused.
     """
     outputs: bool = False
