@@ -542,3 +542,9 @@ def test_a_stream_keeps_a_letters_place_while_both_ends_have_a_wrong_date():
 def test_an_attempt_that_its_user_has_removed_does_not_count_as_lost():
     """Guard against a false alarm when the restored origin has only the record of the retry."""
     assert violation_in("removal-after-a-restored-retry") == ""
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_lost_offer_is_retransmitted_and_a_removal_spares_a_forgotten_retry():
+    assert violation_in("offer-lost-with-its-relay") == ""
