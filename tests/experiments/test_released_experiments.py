@@ -27,7 +27,15 @@ def scripts_named(name: str) -> list[Path]:
 
 def test_each_release_has_all_its_scripts() -> None:
     counts = Counter(path.parents[1].name for path in SCRIPTS)
-    assert counts == {"0.1.0": 12, "0.2.0": 12, "0.3.0": 13, "0.4.0": 14, "0.5.0": 18, "0.6.0": 18}
+    assert counts == {
+        "0.1.0": 12,
+        "0.2.0": 12,
+        "0.3.0": 13,
+        "0.4.0": 14,
+        "0.5.0": 18,
+        "0.6.0": 18,
+        "0.7.0": 21,
+    }
 
 
 @pytest.mark.long

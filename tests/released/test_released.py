@@ -72,7 +72,7 @@ operators as objects. The answers are those of then; the description is made fro
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
     frozen = {path.name for path in RELEASES}
-    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"}
+    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"}
     assert installed_version() in frozen or ".dev" in installed_version()
 
 
