@@ -46,7 +46,7 @@ from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.errors import InputError
 from protocols.files import OutputFile, PublishedFile
-from protocols.record import Beacon, BookedRun, Presence, Statement, sign
+from protocols.record import Beacon, BookedRun, Presence, Statement, TokenRevocation, sign
 from protocols.sketch import Sketch
 from protocols.sky import ListedVersion
 from protocols.types import MINUTE, SECOND, LinkId, NodeId
@@ -89,13 +89,14 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         bool: st.booleans(),
         float: st.floats(0.5, 900.0),
         type(None): st.none(),
+        dict[str, str]: st.dictionaries(TEXT, TEXT, max_size=3),
         dict[str, str | int | float]: st.dictionaries(TEXT, TEXT | st.integers(1, 60), max_size=3),
     }
     if kind in plain:
         return plain[kind]
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
-    if kind in (Sketch, OutputFile, PublishedFile, BookedRun, ListedVersion):
+    if kind in (Sketch, OutputFile, PublishedFile, BookedRun, ListedVersion, TokenRevocation):
         return field_strategies.values(msgspec.inspect.type_info(kind))
     hints = get_type_hints(kind, include_extras=True).items()
     fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
