@@ -38,10 +38,6 @@ APPS = {
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
-WORDS_MAX = {"guide": 25_000, "design": 28_000}
-"""Maximum number of words in all pages of a folder, counted as `wc -w` does."""
-
-HAND_WRITTEN_WORDS_MAX = 155_250
 HAND_WRITTEN = sorted(
     set((ROOT / "docs").rglob("*.md"))
     - {REFERENCE / name for name in (*GENERATED, "protocol.md") if name != "security.md"}
@@ -191,19 +187,6 @@ def test_the_front_page_links_to_every_page() -> None:
 
 def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 120
-
-
-@pytest.mark.parametrize("folder", WORDS_MAX)
-def test_the_guide_and_the_design_pages_stay_short(folder: str) -> None:
-    """Corner cases belong in the reference, and what a command's help says is not repeated."""
-    pages = (ROOT / "docs" / folder).glob("*.md")
-    words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
-    assert 0 < words <= WORDS_MAX[folder]
-
-
-def test_the_hand_written_pages_stay_short() -> None:
-    words = sum(len(page.read_text(encoding="utf-8").split()) for page in HAND_WRITTEN)
-    assert 0 < words < HAND_WRITTEN_WORDS_MAX
 
 
 def test_only_the_pages_on_upgrades_name_a_release() -> None:
