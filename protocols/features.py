@@ -135,6 +135,9 @@ V6_FEATURES = frozenset({FOLLOWING, "job.gathered", "job.reuse"})
 V7 = "v7"
 """Feature of a node of release 0.7.0 or later."""
 
+V8 = "v8"
+"""Feature of a node of release 0.8.0 or later."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -211,6 +214,7 @@ NODE_FEATURES = (
     V5,
     V6,
     V7,
+    V8,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 

@@ -5,8 +5,16 @@ has one behaviour and never reads this number. An earlier recording therefore re
 first decision that has changed, and `meshsim replay` names the release that repeats it exactly.
 """
 
-REVISION = 7
+REVISION = 8
 """The revision that this code implements, and writes into new recordings."""
 
-RELEASE_OF_REVISION = {0: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0", 5: "0.5.0", 6: "0.6.0"}
+RELEASE_OF_REVISION = {
+    0: "0.1.0",
+    2: "0.2.0",
+    3: "0.3.0",
+    4: "0.4.0",
+    5: "0.5.0",
+    6: "0.6.0",
+    7: "0.7.0",
+}
 """The release that implements each earlier revision exactly. Revision 1 was never released."""
