@@ -22,3 +22,19 @@ def test_each_turn_counts_once(tmp_path, driver, later, turns):
     timeline = [SERVE, later | {"at": "3s"}]
     outcome = run(tmp_path, "pass", driver=driver, duration="5s", timeline=timeline, **PAIR)
     assert outcome.counters["service_turns"] == turns
+
+
+@pytest.mark.parametrize("healthy", ["b", "c"])
+@pytest.mark.parametrize("fails_at_first", [False, True])
+def test_a_service_without_a_region_leaves_a_node_on_which_it_fails(
+    tmp_path, healthy, fails_at_first
+):
+    fill = {"do": "fill-disk", "at": "1s"}
+    timeline = [fill | {"nodes": "c" if healthy == "b" else "b"}]
+    if fails_at_first:
+        timeline.append(fill | {"nodes": healthy, "for": "4s"})
+    timeline.append(SERVE | {"at": "2s", "on": ["b", "c"]})
+    cables = [{"between": ["a", node]} for node in "bc"]
+    mesh = {"members": ["a", "b", "c"], "contacts": [], "cables": cables}
+    outcome = run(tmp_path, "pass", duration="40s", timeline=timeline, **mesh)
+    assert outcome.counters["service_turns"] == 3

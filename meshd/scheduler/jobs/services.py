@@ -443,13 +443,15 @@ class TurnDriver(ABC, Generic[Driven]):
         """Return the node for the next turn, or None if no eligible node is over the region.
 
         The serving node is preferred if it stays long enough, then a standby that is ready, and
-        then the satellite that stays longest.
+        then the satellite that stays longest. A service without a region tries all nodes in turn.
         """
         stays = self._stays(service, now, now)
         standby = service.standby.node if service.standby and service.standby.done else None
         for node in (service.row.node, standby):
             if node is not None and stays.get(node, now) >= _turn_end(service, now):
                 return node
+        if service.place is None:
+            return min(stays, key=lambda node: (service.excluded.get(node, 0), node), default=None)
         return longest_stay(stays)
 
     def _meets_outage(self, service: Driven, node: NodeId | None, at: Instant) -> bool:
@@ -465,7 +467,8 @@ class TurnDriver(ABC, Generic[Driven]):
     def _stays(self, service: Driven, now: Instant, at: Instant) -> dict[NodeId, Instant]:
         """Return the eligible nodes that are over the region at time `at`, and when each leaves."""
         spec = service.row.spec
-        service.excluded = {node: end for node, end in service.excluded.items() if end > now}
+        if service.place or not service.failures:  # Slow failures must not outlast exclusions.
+            service.excluded = {node: end for node, end in service.excluded.items() if end > now}
         count = None if service.place is None and is_unconstrained(spec) else NODES_MAX
         candidates = self._scheduler.loads.candidates(spec.kind, self._me, now, count)
         nodes = [candidate.node for candidate in candidates]
@@ -473,8 +476,9 @@ class TurnDriver(ABC, Generic[Driven]):
         nodes = [node for node in nodes if node not in ineligible]
         nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
         if service.place is None:
-            return dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
-        stays = self._overhead(service, nodes, now, at)
+            stays = dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
+        else:
+            stays = self._overhead(service, nodes, now, at)
         good = {node: until for node, until in stays.items() if node not in service.excluded}
         return good or stays  # An excluded node is better than no node at all.
 
