@@ -137,16 +137,32 @@ def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
     assert offering.passed_files(job, 2) is None
 
 
-def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry():
-    code = "fetch-timeout"
-    message = f"blob {FILES}"
+def fail_to_fetch_files(harness, code):
+    """Have the second shard of a chain fail nine times, and return its next offer."""
+    job = harness.coordinator.store.jobs[J]
+    for number in (0, 1, 1, 1) * 3:
+        assert "discarded" not in log_of(harness)
+        if harness.row(number).holder is None:
+            harness.coordinator._grants.grant(job, number, B, T0, Lot(SECOND))
+        failure = {"code": code, "message": f"blob {FILES}", "output": None} if number else {}
+        again, _ = finish(harness, number, **failure)
+    ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
+    return offer
+
+
+def test_files_that_time_out_are_made_again_and_never_left_out():
     harness = mesh(B, C, D)
     harness.submit(shards=CHAIN, retries=0)
-    ((_, offer),), _ = finish(harness, 0)
-    for _ in range(3):
-        assert offer.passed and "discarded" not in log_of(harness)
-        again, _ = finish(harness, 1, code=code, message=message, output=None)
-        ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
+    assert fail_to_fetch_files(harness, "fetch-timeout").shard == 0
+    assert "discarded" not in log_of(harness) and harness.row(1).failures == 0
+
+
+def test_a_shard_whose_files_stay_missing_runs_without_them_and_loses_no_retry():
+    code = "blob-missing"
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN, retries=0)
+    offer = fail_to_fetch_files(harness, code)
+    assert harness.row(0).epoch == 3
     assert (offer.shard, offer.passed, harness.row(1).failures) == (1, None, 0)
     assert f"discarded, because of {code}" in log_of(harness)
     _, effects = finish(harness, 1)

@@ -15,6 +15,7 @@ from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.setbacks import BUSY, FETCH_TIMEOUT
 from meshd.scheduler.jobs.states import Phase, WaitReason
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.forecast import Booking, Forecast
@@ -82,7 +83,7 @@ class Conditions:
         if first and (queued := self._in_queue(job, first[0])):
             return queued
         rows = (self.of_row(job, number) for number in (*first, *job.announcements.rows))
-        return next((wait for wait in rows if wait and wait.reason in LASTING), None)
+        return next((wait for wait in rows if wait and _is_lasting(wait)), None)
 
     def of_row(self, job: ActiveJob, number: int) -> Wait | None:
         """Return what a row waits for, or None if it is taken to be running, or is over."""
@@ -244,3 +245,8 @@ class Conditions:
         spec = job.row.spec
         slots = spec.work(job.spec_of(number)).limits.slots
         return NodeRun(key, spec.priority, job.row.user, slots, job.watches[number].work_ns)
+
+
+def _is_lasting(wait: Wait) -> bool:
+    """Return whether a row's wait is in `LASTING`, or is the backoff after a transient fault."""
+    return wait.reason in LASTING or wait.code in (FETCH_TIMEOUT, *BUSY)

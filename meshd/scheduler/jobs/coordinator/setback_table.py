@@ -2,6 +2,9 @@
 
 A setback is an event that takes a shard from its node, keeps it from one, or delays its result.
 `setbacks` and `lease_grants` find its cause, and `SETBACKS` decides what follows.
+
+A setback is free, and is retried until the job's deadline, unless its rule has a `charge`. Only a
+failed program and the final causes have one: those that waiting is known not to cure.
 """
 
 from __future__ import annotations
@@ -22,6 +25,9 @@ OUTAGE = "outage"
 FULL_BACKOFF = Backoff(2 * SECOND, 2 * MINUTE)
 """Delay before a node that had no room gets the same shard or result again."""
 
+TRANSIENT_BACKOFF = Backoff(SECOND, MINUTE)
+"""Delay before a node gets a shard again that it could not start because of a transient fault."""
+
 NEWER_NODE_WAIT = Backoff(30 * SECOND, factor=1)
 """Time for which a shard with passed files avoids the nodes that would ignore those files."""
 
@@ -31,14 +37,14 @@ LONE_MAKER_BACKOFF = Backoff(30 * SECOND, 10 * MINUTE)
 LONE_RUNS_MAX = 8
 """Number of a shard's runs that may find no second holder while it waits for another operator."""
 
-STORE_FAILURES_MAX = 8
-"""Number of a shard's runs that may end with "store-failed" before each counts as a failure."""
-
 DAMAGES_MAX = 3
 """Number of a shard's runs that may meet a damaged blob before each counts as a failure."""
 
 PASSING_FAILURES_MAX = 3
-"""Number of failures to bring a shard the files of earlier stages, after which it runs without."""
+"""Number of times that the files of earlier stages may be missing before they are made again."""
+
+FILES_REMADE_MAX = 2
+"""Number of times that missing files of earlier stages are made again before they are left out."""
 
 FAILURES_MAX = 1 + RETRIES
 """Number of failures to fetch the outputs of earlier shards, after which those run again."""
@@ -48,6 +54,11 @@ class Cause(Enum):
     """The cause of a setback."""
 
     RUN_FAILED = auto()
+    """The program has failed, has exceeded a limit, or cannot run or be published as it is."""
+    TRANSIENT = auto()
+    """The run could not start, because a blob's source was out of reach or its node was busy."""
+    INPUT_MISSING = auto()
+    """The sources of a blob have answered, but without the blob or with wrong content."""
     HOLDER_FULL = auto()
     FILES_FULL = auto()
     """The run has finished, but there is no room yet to publish its files or their second copy."""
@@ -60,17 +71,17 @@ class Cause(Enum):
     BEYOND_REPAIR = auto()
     """The shard needs a damaged blob of which no sound copy can be found."""
     FILES_UNFETCHED = auto()
-    """The files that earlier stages left in `out/` did not arrive."""
+    """The files that earlier stages left in `out/` are missing or wrong at their holder."""
+    FILES_LOST = auto()
+    """The passed files have been missing so often that the earlier shards run again."""
     FILES_DISCARDED = auto()
-    """The passed files have failed to arrive so often that the shard now runs without them."""
+    """The passed files stay missing although they were made again, so the shard runs without."""
     OUTPUT_UNFETCHED = auto()
     """The output of an earlier shard did not arrive."""
     OUTPUT_LOST = auto()
     """Earlier outputs have failed to arrive so often that the earlier shards run again."""
     COPY_MISSING = auto()
     """A node that was believed to have a copy of the shard's published input has none."""
-    INPUT_LOST = auto()
-    """The shard's published input did not arrive, and its holder is gone."""
     DECLINED = auto()
     RETURNED = auto()
     """The node has handed back a shard that it had accepted."""
@@ -110,6 +121,10 @@ class SetbackRule(NamedTuple):
     """Whether other nodes are tried first."""
     doubts_checkpoint: bool = False
     """Whether the checkpoint from which the run resumed is dropped, unless it saved a newer one."""
+    remakes_inputs: bool = False
+    """Whether the earlier shards whose outputs the shard takes run again."""
+    is_shown: bool = False
+    """Whether the shard's row shows the code and the message although no retry is charged."""
     outcome: str = ""
     """The words with which `meshd job explain` says what the node did, or "" for none."""
 
@@ -125,6 +140,9 @@ _NO_ROOM = SetbackRule(outcome="had no room", wait=FULL_BACKOFF, counts_as=Cause
 
 SETBACKS: dict[Cause, SetbackRule] = {
     Cause.RUN_FAILED: _EXCUSED._replace(charge=Charge.ONE_RETRY),
+    # `HeldInputs` decides when the holder of a published input has been away for too long.
+    Cause.TRANSIENT: SetbackRule(outcome="could not start", wait=TRANSIENT_BACKOFF, is_shown=True),
+    Cause.INPUT_MISSING: _EXCUSED._replace(charge=Charge.ONE_RETRY),
     Cause.HOLDER_FULL: _NO_ROOM,
     # It has its own count, because each finished run would otherwise reset the backoff.
     Cause.FILES_FULL: _NO_ROOM._replace(counts_as=None),
@@ -135,19 +153,24 @@ SETBACKS: dict[Cause, SetbackRule] = {
         wait=LONE_MAKER_BACKOFF,
         outcome="run failed",
     ),
-    Cause.STORE_FAILED: _NO_ROOM._replace(tolerated=STORE_FAILURES_MAX, then=Cause.RUN_FAILED),
+    Cause.STORE_FAILED: _NO_ROOM._replace(is_shown=True),
     # Damage is excused only a few times, because a disk may damage every copy.
     Cause.DAMAGE: _DAMAGED._replace(tolerated=DAMAGES_MAX, then=Cause.REPEATED_DAMAGE),
     Cause.REPEATED_DAMAGE: _DAMAGED._replace(charge=Charge.ONE_RETRY),
     Cause.BEYOND_REPAIR: _DAMAGED._replace(charge=Charge.ALL_RETRIES),
     Cause.FILES_UNFETCHED: _EXCUSED._replace(
-        tolerated=PASSING_FAILURES_MAX - 1, then=Cause.FILES_DISCARDED
+        tolerated=PASSING_FAILURES_MAX - 1, then=Cause.FILES_LOST
+    ),
+    Cause.FILES_LOST: _EXCUSED._replace(
+        tolerated=FILES_REMADE_MAX,
+        then=Cause.FILES_DISCARDED,
+        resets=Cause.FILES_UNFETCHED,
+        remakes_inputs=True,
     ),
     Cause.FILES_DISCARDED: _EXCUSED,
     Cause.OUTPUT_UNFETCHED: _EXCUSED._replace(tolerated=FAILURES_MAX - 1, then=Cause.OUTPUT_LOST),
-    Cause.OUTPUT_LOST: _EXCUSED._replace(resets=Cause.OUTPUT_UNFETCHED),
+    Cause.OUTPUT_LOST: _EXCUSED._replace(resets=Cause.OUTPUT_UNFETCHED, remakes_inputs=True),
     Cause.COPY_MISSING: _EXCUSED,
-    Cause.INPUT_LOST: _EXCUSED._replace(charge=Charge.ONE_RETRY),
     Cause.DECLINED: SetbackRule(outcome="declined"),
     Cause.RETURNED: SetbackRule(outcome="accepted, then returned"),
     Cause.PASSED_OVER: SetbackRule(outcome="passed over", wait=NEWER_NODE_WAIT),

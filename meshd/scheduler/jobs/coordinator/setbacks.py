@@ -30,6 +30,11 @@ STORE_FAILED = "store-failed"
 FULL = ("store-full", "disk-full", "sink-full", STORE_FAILED)
 """The error codes for which a shard, or the delivery of its result, waits."""
 
+FETCH_TIMEOUT = "fetch-timeout"
+"""The code of a fetch whose sources have not answered, which says nothing about the blob."""
+
+BUSY = ("fetches-full", "executor-full")
+"""The error codes of a node that has too many fetches or runs at present."""
 
 NOT_STORED = (*FULL, "blob-too-large")
 """The error codes which mean that a node could not store one of a shard's blobs."""
@@ -121,13 +126,18 @@ class Setbacks:
             return Cause.STORE_FAILED if code == STORE_FAILED else Cause.HOLDER_FULL
         if code == HOLDER_GONE and job.shards[number].phase is Phase.FINISHED:
             return Cause.RETURNED  # Its outputs have no node for their second copy.
+        if code in BUSY:
+            return Cause.TRANSIENT
         if self._is_caused_by_passed_files(job, number, code, message):
             return Cause.FILES_UNFETCHED
-        if code in INPUT_ERRORS and job.spec_of(number).takes:
+        if code not in INPUT_ERRORS:
+            return Cause.RUN_FAILED
+        if job.spec_of(number).takes:
             return Cause.OUTPUT_UNFETCHED
-        if code in INPUT_ERRORS and self._held_inputs.on_unfetched(job, number, code, message):
-            return Cause.COPY_MISSING if code == "blob-missing" else Cause.INPUT_LOST
-        return Cause.RUN_FAILED
+        was_copy = self._held_inputs.on_unfetched(job, number, code, message)
+        if code == FETCH_TIMEOUT:
+            return Cause.TRANSIENT
+        return Cause.COPY_MISSING if was_copy and code == "blob-missing" else Cause.INPUT_MISSING
 
     def _apply(
         self,
@@ -150,6 +160,8 @@ class Setbacks:
                 row = job.shards[number]
                 ran_ns = row.wall_ns if row.phase is Phase.FINISHED else wall_ns
                 return [*effects, *self._stop(job, number, FailedRun(setback.node, ran_ns), now)]
+        elif SETBACKS[setback.cause].is_shown:
+            job.put(number, replace(job.shards[number], code=code, message=message))
         return [*effects, *self._grants.reclaim(job, number, code, now)]
 
     def _prepare_rerun(
@@ -166,7 +178,7 @@ class Setbacks:
             text = f"[the files in out/ of earlier stages are discarded, because of {code}]\n"
             job.log.add(now, number, node, text)
         effects: list[Effect] = []
-        for shard in job.spec_of(number).takes if cause is Cause.OUTPUT_LOST else ():
+        for shard in job.spec_of(number).takes if SETBACKS[cause].remakes_inputs else ():
             if (producer := job.producer_of(shard)) is not None:
                 effects += self._grants.reclaim(job, producer, code, now)
         return effects
@@ -175,8 +187,6 @@ class Setbacks:
         self, job: ActiveJob, number: int, setback: Setback, message: str
     ) -> tuple[str, str]:
         """Return the code and the message that a user gets, given the message of the node."""
-        if setback.cause is Cause.INPUT_LOST:
-            return HOLDER_GONE, self._held_inputs.describe_loss(job, number)
         if setback.damaged is None:
             return setback.code, message
         what = name_of_blob(job, number, setback.damaged)
@@ -259,16 +269,16 @@ class Setbacks:
     def _is_caused_by_passed_files(
         self, job: ActiveJob, number: int, code: str, message: str
     ) -> bool:
-        """Return whether a run has failed because the files of an earlier stage did not arrive.
+        """Return whether a run has failed because the files of an earlier stage are missing.
 
         Files whose holder is suspected do not count, because they will be made again. Neither does
-        a lack of room, because a result must not depend on how full a disk is.
+        a timeout or a lack of room, because a result must not depend on a temporary fault.
         """
         passed = offers.passed_files(job, number) or ()
         rows = (job.result_of(each.shard) for each in passed if message == f"blob {each.archive}")
         suspects = self._directory.suspects
         is_unfetched = any(row and row.holder not in suspects for row in rows)
-        return is_unfetched and code not in NOT_STORED
+        return is_unfetched and code not in (*NOT_STORED, FETCH_TIMEOUT)
 
 
 class Damage:
@@ -290,8 +300,11 @@ class Damage:
         """Return the damaged blob that has made a run fail, or None if it had another cause.
 
         An earlier stage's output that cannot be fetched is merely missing, and is made again.
+        A timeout or a busy node is no sign of damage, unless the blob is beyond repair anyway.
         """
         cid = Cid(message.removeprefix("blob "))
+        if code in (FETCH_TIMEOUT, *BUSY) and not self.is_fatal(job, number, cid, code):
+            return None
         producers = map(job.result_of, job.spec_of(number).takes)
         if code != DAMAGED and any(row and row.output == cid for row in producers):
             return None
