@@ -8,6 +8,7 @@ from meshd.base.waits import Pace
 from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.pins import PinSet
 from meshd.network.retries import RetryQueues
+from meshd.routing.availability import Absences
 from meshd.routing.blob_holders import BlobHolders
 from meshd.routing.blob_traffic import BlobTraffic
 from meshd.routing.clocks import ClockOffsets
@@ -33,6 +34,7 @@ class NodeContext:
     steady: SteadyClock
     pace: Pace
     outages: Outages
+    absences: Absences
     local_health: LocalHealth
     pins: PinSet
     holds: Holds
@@ -52,6 +54,7 @@ def new_context(router: Router) -> NodeContext:
         steady=router.steady,
         pace=router.pace,
         outages=router.outages,
+        absences=Absences(router),
         local_health=router.local_health,
         pins=pins,
         holds=pins.holds,

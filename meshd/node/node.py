@@ -269,6 +269,8 @@ class Node:
             me, self.router, self.blobs, config.store_bytes, config.file_retention
         )
         self.listings = FileListings(context, self.files)
+        context.absences.is_revoked = self.trust.is_revoked
+        context.absences.is_excluded = self._is_excluded
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
         self.letters = Letters(me, self.router, _peek_seed(rng))
@@ -383,11 +385,17 @@ class Node:
             self.guarded,
             self.service_calls,
             self.requests,
+            self.context.absences,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
     def _is_neighbour(self, node: NodeId) -> bool:
         return self.neighbours.ready_link(node) is not None
+
+    def _is_excluded(self, node: NodeId) -> bool:
+        """Return whether a node's certificate is invalid. After a restart, its listing may tell."""
+        listing = self.listings.view().get(node)
+        return bool(self.trust.distrust_reason(node) or (listing and listing.is_excluded))
 
     def _expects_peers(self) -> bool:
         """Return whether a bootstrap address or a standing link names a node that may be met."""

@@ -165,7 +165,8 @@ class Part(IntEnum):
     GUARDED_SERVICES = 23
     SERVICE_CALLS = 24
     REQUESTS = 25
-    ROLL_CALLS = 26
+    ABSENCES = 26
+    ROLL_CALLS = 27
     """This machine comes last, because only some nodes have it."""
 
 
@@ -302,6 +303,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     NodeForgotten: (
         Part.TRUST,
         Part.ROUTER,
+        Part.ABSENCES,
         Part.NEIGHBOURS,
         Part.MEMBERSHIP,
         Part.SCHEDULER,
@@ -309,9 +311,10 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.PUBLICATIONS,
         Part.HEALTH,
     ),
-    VerdictChanged: (Part.ROUTER, Part.SCHEDULER, Part.PUBLICATIONS),
+    VerdictChanged: (Part.ROUTER, Part.ABSENCES, Part.SCHEDULER, Part.PUBLICATIONS),
     TrustRevoked: (
         Part.ROUTER,
+        Part.ABSENCES,
         Part.GOSSIP,
         Part.NEIGHBOURS,
         Part.MEMBERSHIP,
