@@ -158,13 +158,21 @@ class Predictions(ABC):
                 fleet.round_trip_ms[site] = 2 * delays[node] / MILLISECOND
         return fleet
 
+    def _why_drained(self, source: NodeId, target: NodeId, at: Instant) -> str:
+        """Name the drained nodes that block the route between two nodes, or return "" if none."""
+        route = self._router.predict(source, target, at, through_drained=True)
+        drained = self._router.drained.intersection(route.path[1:-1] if route else ())
+        names = ", ".join(sorted(map(self._names.name_of, drained)))
+        return names and f"a drained node relays no packets; run `meshd undrain` on {names}"
+
     def _route_of_nodes(self, source: NodeId, target: NodeId, at: Instant) -> JsonObject:
         router = self._router
         name = self._names.name_of
         there = router.predict(source, target, at)
         back = router.predict(target, source, there.arrive) if there else None
         if there is None or back is None:
-            raise MeshError("no-route", f"no route: {self._why_no_route(source, target, at)}")
+            why = self._why_drained(source, target, at) or self._why_no_route(source, target, at)
+            raise MeshError("no-route", f"no route: {why}")
         until = self._valid_until(there)
         searched_ns = self.lookahead_ns if until is None else None
         return {
@@ -271,7 +279,7 @@ class PlanPredictions(Predictions):
         digest = source.sky.digest if source else plan.sky_digest
         is_own = digest == router.plan_ids[0] and plan.names == router.geometry.names
         members = is_own and None not in map(router.directory.node_at, sites)
-        overlay = router.overlay if members else EMPTY
+        overlay = router.overlay.between(*sites) if members else EMPTY
         now = self._context.clock.now()
 
         def answer() -> T:
@@ -442,8 +450,15 @@ class LatticePredictions(Predictions):
             return self._route_of_nodes(*nodes, at)
         sites = self._site_of(ends.source), self._site_of(ends.target)
         window = at, at + query.window_ns()
+        drained = self._drained_relays(sites)
+        predictor = self._predictor(Avoid(drained) if drained else NOTHING)
         async with self.lock:  # The search assumes that every satellite works, except in an outage.
-            return await trio.to_thread.run_sync(_answer, window, query, self._predictor(), sites)
+            return await trio.to_thread.run_sync(_answer, window, query, predictor, sites)
+
+    def _drained_relays(self, ends: Pair) -> list[int]:
+        """Return the sites of the known drained nodes, except for the two ends of a route."""
+        sites = map(self._router.directory.site, self._router.drained)
+        return sorted(site for site in sites if site is not None and site not in ends)
 
     def _nodes_with_known_path(self, ends: RouteEnds, at: Instant) -> tuple[NodeId, NodeId] | None:
         """Return the two nodes of a query if the router knows the present path between them.
@@ -465,7 +480,9 @@ class LatticePredictions(Predictions):
 
     async def consult(self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
         sites = self._site_of(ends[0]), self._site_of(ends[1])
-        predictor = self._predictor(self._failed())
+        failed = self._failed()
+        avoided = [*failed.sites, *self._drained_relays(sites)]
+        predictor = self._predictor(Avoid(avoided, failed.links))
         async with self._drawing:
             return await trio.to_thread.run_sync(work, predictor, sites)
 

@@ -199,18 +199,21 @@ def earliest_arrival(
 
     Args:
         plan: The contact plan, or None if only standing links exist.
-        overlay: Absent sites, dead links and standing links.
+        overlay: Absent and drained vertices, dead links and standing links.
         target: If given, the search stops as soon as this vertex is settled.
         size_bytes: Size of the transfer. Each relay receives all of it before forwarding (store and
             forward), and its transmission must end before the contact does. Standing links have no
             known rate, so they add only their delay.
     """
     goal = NOBODY if target is None else target
-    corrections = overlay.columns(max(plan.n_sites if plan else 0, source + 1, goal + 1))
+    if overlay.drained and target is not None:
+        overlay = overlay.between(source, target)
+    usable = overlay.leaving(source) if overlay.drained else overlay
+    corrections = usable.columns(max(plan.n_sites if plan else 0, source + 1, goal + 1))
     vertices = corrections.absent.size
     query = ArrivalQuery(source, start, size_bytes, goal)
     if plan is None and (vertices <= PLAIN_VERTICES_MAX or not is_numba_loaded()):
-        return _over_standing_links(overlay, query, vertices)
+        return _over_standing_links(usable, query, vertices)
     if plan is None:
         return _tree_in(NO_GRAPH, corrections, query)
     graph = graph_at(plan, start)
@@ -218,17 +221,33 @@ def earliest_arrival(
         station, labels = reference_search(plan, overlay, query, vertices)
         return ArrivalTree(source, start, vertices, station, labels)
     near, end = excerpt_at(plan, graph, start)
-    tree = _tree_in(near, corrections, query)
+    tree = _tree_in(near, corrections, query, overlay.drained)
     if end == _FAR or _latest_arrival(tree, corrections, target) < end:
         return tree
-    return _tree_in(graph, corrections, query)
+    return _tree_in(graph, corrections, query, overlay.drained)
 
 
 def _tree_in(
-    graph: ContactMultigraph, corrections: Corrections, query: ArrivalQuery
+    graph: ContactMultigraph,
+    corrections: Corrections,
+    query: ArrivalQuery,
+    drained: frozenset[int] = frozenset(),
 ) -> ArrivalTree:
+    if drained:
+        graph = _without_departures(graph, drained - {query.source})
     labels = arrival_search(graph, corrections, query)
     return ArrivalTree(query.source, query.start, corrections.absent.size, graph.station, labels)
+
+
+def _without_departures(graph: ContactMultigraph, vertices: frozenset[int]) -> ContactMultigraph:
+    """Return a copy of a graph in which contacts lead into some vertices, but not out of them."""
+    finish = graph.finish.copy()
+    for site in sorted(vertices):
+        if site < graph.station.size:
+            arcs = slice(graph.first[site], graph.first[site + 1])
+            finish[arcs] = graph.begin[arcs]
+    finish.flags.writeable = graph.finish.flags.writeable  # Numba compiles anew for another flag.
+    return graph._replace(finish=finish)
 
 
 def _latest_arrival(tree: ArrivalTree, corrections: Corrections, target: int | None) -> Instant:
@@ -295,7 +314,7 @@ def search_to(bounds: ArrivalBounds, overlay: Overlay, query: ArrivalQuery) -> A
     It stops only when no open state could reach the target equally early.
     """
     n_sites = bounds.graph.station.size
-    corrections = overlay.columns(n_sites)
+    corrections = overlay.between(query.source, query.target).columns(n_sites)
     least = bounds.lower_bounds(query.target)
     if least.item(query.source) >= _FAR:
         return None
@@ -480,6 +499,8 @@ class _ReferenceSearch:
             vertex = state >> 1
             if vertex == self.query.target:
                 return
+            if vertex in self.overlay.drained and vertex != self.query.source:
+                continue
             self.take_standing_links(state, now, hops + 1)
             if self.plan is not None and vertex < self.plan.n_sites and not state & 1:
                 self.take_contacts(self.plan, state, now, hops + 1)

@@ -116,7 +116,7 @@ class _Snapshot(NamedTuple):
     tick: Instant
     links: Links
     stations: frozenset[NodeId]
-    trees: dict[tuple[NodeId, DeadLinks], Tree]
+    trees: dict[tuple[NodeId, DeadLinks, frozenset[NodeId]], Tree]
     delays: dict[NodeId, Delays]
 
 
@@ -166,7 +166,9 @@ class LatticeRouter(Router):
         match event:
             case Started(rows=rows):
                 self.node_sites.restore(rows)
-            case StatementAccepted(author=author, body=Presence()) if author in self._ready:
+            case StatementAccepted(author=author, body=Presence()) if (
+                author in self._ready or author in self.drained
+            ):
                 self.paths.forget_failures()
             case PathFound():
                 self.paths.end_search(event, now)
@@ -347,6 +349,8 @@ class LatticeRouter(Router):
             raise InputError("unknown-node", f"{packet.destination} is not at this site any more")
         dead = tuple((self.address_of(a), self.address_of(b)) for a, b in packet.dead)
         for address in packet.route[here + 1 : here + 2]:
+            if self.drained and self._crosses_drained(packet.route[here : here + 3]):
+                break
             if self.node_of(address) in self._ready and (self._address, address) not in dead:
                 if dead != packet.dead:
                     packet = msgspec.structs.replace(packet, dead=dead)
@@ -374,10 +378,18 @@ class LatticeRouter(Router):
         """
         if near := self._near_path(self._me, target, now, dead):
             return [self.address_of(node) for node in near], None
-        addresses = self.paths.get((target, dead), now)
+        addresses = self._cached_path(target, dead, now)
         if addresses is None or (addresses and self.node_of(addresses[1]) not in self._ready):
             return (), self._search(target, dead, now)
         return addresses, None
+
+    def _cached_path(self, target: NodeId, dead: DeadLinks, at: Instant) -> Sequence[NodeId] | None:
+        """Look a path up like `PathCache.get`, but disregard one whose relay has been drained."""
+        path = self.paths.get((target, dead), at)
+        return None if path and self.drained and self._crosses_drained(path) else path
+
+    def _crosses_drained(self, addresses: Sequence[NodeId]) -> bool:
+        return not self.drained.isdisjoint(map(self.node_of, addresses[1:-1]))
 
     def _repair(self, packet: RoutedPacket, now: Instant) -> Routing:
         """Replace the rest of a packet's path, or request the search that this needs."""
@@ -400,7 +412,8 @@ class LatticeRouter(Router):
         """Return the links of this satellite that are down, and that a packet does not list yet.
 
         They include the link that the packet should have taken, which a clock that is wrong may not
-        show as planned. A station lists none, because no path leads back through it.
+        show as planned, and the links to drained relays. A station lists none, because no path
+        leads back through it.
         """
         if not self.is_transit:
             return ()
@@ -409,7 +422,8 @@ class LatticeRouter(Router):
         target = [packet.target] if addressed_site(packet.target) in sites else []
         here = len(packet.hops) - 1
         addresses = dict.fromkeys((*peers, *target, *packet.route[here + 1 : here + 2]))
-        links = ((self._address, a) for a in addresses if self.node_of(a) not in self._ready)
+        usable = self._ready.keys() - (self.drained - {self.node_of(packet.target)})
+        links = ((self._address, a) for a in addresses if self.node_of(a) not in usable)
         return tuple(link for link in links if link not in packet.dead)
 
     def _search(self, address: NodeId, dead: DeadLinks, now: Instant) -> list[Effect] | None:
@@ -423,7 +437,8 @@ class LatticeRouter(Router):
             return []
         pairs = map(self._sites_of, (*dead, *self._down_links()))
         links = sorted({(min(pair), max(pair)) for pair in pairs if len(set(pair)) == 2})
-        gone = self._sites_of(self._gone())
+        drained = self.drained - {self._me, self.node_of(address)}
+        gone = self._sites_of(drained.union(self._gone()))
         return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self.liveness)]
 
     def _sites_of(self, nodes: Iterable[NodeId]) -> tuple[int, ...]:
@@ -517,24 +532,33 @@ class LatticeRouter(Router):
         snapshot = self._snapshots[tick] = _Snapshot(tick, links, stations, {}, {})
         return snapshot
 
-    def _tree(self, root: NodeId, at: Instant, dead: DeadLinks = ()) -> Tree:
+    def _tree(
+        self, root: NodeId, at: Instant, dead: DeadLinks = (), *, through_drained: bool = False
+    ) -> Tree:
         snapshot = self._snapshot_at(at)
-        tree = snapshot.trees.get((root, dead))
+        drained = frozenset() if through_drained else self.drained
+        tree = snapshot.trees.get((root, dead, drained))
         if tree is None:
             avoided = {(self.node_of(a), self.node_of(b)) for a, b in dead}
-            tree = shortest_paths(snapshot.links, root, snapshot.stations, avoided)
+            tree = shortest_paths(snapshot.links, root, snapshot.stations | drained, avoided)
             if len(snapshot.trees) < TREES_MAX:
-                snapshot.trees[root, dead] = tree
+                snapshot.trees[root, dead, drained] = tree
         return tree
 
     def _near_path(
-        self, source: NodeId, target: NodeId, at: Instant, dead: DeadLinks
+        self,
+        source: NodeId,
+        target: NodeId,
+        at: Instant,
+        dead: DeadLinks,
+        *,
+        through_drained: bool = False,
     ) -> list[NodeId]:
         """Return the best path that crosses only known nodes, or [] if there is none."""
         node = self.node_of(target)
         if node not in self.directory.members and node not in self._ready and node != self._me:
             return []
-        return path_in(self._tree(source, at, dead), node)
+        return path_in(self._tree(source, at, dead, through_drained=through_drained), node)
 
     # --- routes ---------------------------------------------------------------------------------
 
@@ -558,13 +582,15 @@ class LatticeRouter(Router):
         at: Instant,
         size_bytes: int = 0,
         dead: DeadLinks = (),
+        *,
+        through_drained: bool = False,
     ) -> Prediction | None:
         """Predict a path from the neighbourhood or the cache, or else estimate its delay.
 
         Transmission times are left out. Only a path in the neighbourhood can avoid `dead` links.
         """
-        if near := self._near_path(source, destination, at, dead):
-            tree = self._tree(source, at, dead)
+        if near := self._near_path(source, destination, at, dead, through_drained=through_drained):
+            tree = self._tree(source, at, dead, through_drained=through_drained)
             return _prediction(near, [tree[node].delay_ns for node in near], at)
         if dead:
             return None
@@ -582,7 +608,7 @@ class LatticeRouter(Router):
         other = destination if source == self._me else source
         if self._me not in (source, destination) or self.directory.is_gone(other):
             return ()
-        path = self.paths.get((self.address_of(other), ()), at) or ()
+        path = self._cached_path(self.address_of(other), (), at) or ()
         return path if source == self._me else path[::-1]
 
     def _delays_along(self, path: Sequence[NodeId], at: Instant) -> list[Duration]:
@@ -599,13 +625,15 @@ class LatticeRouter(Router):
             return None
         return int(estimated_delays_ns(self.lattice, a, [b], at - at % TREE_TICK_NS)[0])
 
-    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
+    def is_reachable(
+        self, node: NodeId, now: Instant, tolerance: Tolerance, *, through_drained: bool = False
+    ) -> bool:
         """Return False only if every known peer of a node has reported its link to it down.
 
         Near the edge of the neighbourhood the answer is always True, because most of the node's
         peers are unknown there.
         """
-        tree = self._tree(self._me, now)
+        tree = self._tree(self._me, now, through_drained=through_drained)
         links = self._snapshot_at(now).links
         trusted = links.keys() - self.directory.suspects
         if node in tree or any(node in links[peer] for peer in trusted):

@@ -1,4 +1,4 @@
-"""A node's corrections to the contact plan: absent sites, dead links and standing links.
+"""A node's corrections to the contact plan: absent and drained nodes, dead and standing links.
 
 Earliest-arrival searches take an `Overlay` along with the plan. For queries that take only a plan,
 `without_failures` applies the overlay to a copy of the plan.
@@ -6,8 +6,8 @@ Earliest-arrival searches take an `Overlay` along with the plan. For queries tha
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from types import MappingProxyType
 
@@ -19,6 +19,9 @@ from protocols.types import Duration, Instant
 
 _COLUMNS_MAX = 4
 """Maximum number of graph sizes for which the array form of an overlay is cached."""
+
+_VARIANTS_MAX = 16
+"""Maximum number of results of `between` and `leaving` that are cached with an overlay."""
 
 _NONE: Mapping[int, tuple[tuple[int, Duration], ...]] = MappingProxyType({})
 """A shared, read-only empty mapping: the default for an overlay without standing links."""
@@ -38,11 +41,50 @@ class Overlay:
     A link that works in both directions is listed at both ends. Vertices from `plan.n_sites`
     upwards are nodes without an orbit.
     """
-    _columns: dict[int, Corrections] = field(default_factory=dict, repr=False, compare=False)
+    drained: frozenset[int] = frozenset()
+    """Vertices that relay nothing. They can be an end of a route, but never lie within one."""
+    _columns: dict[int, Corrections] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
+    _variants: dict[tuple[frozenset[int], frozenset[int]], Overlay] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
     searches: dict[tuple[int, int], ArrivalLabels] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
     """Cached searches over the standing links alone, keyed by source and number of vertices."""
+
+    def with_dead(self, links: Iterable[tuple[int, int]]) -> Overlay:
+        """Return a copy with further dead links, each with its lower vertex first."""
+        return replace(self, dead=self.dead.union(links))
+
+    def between(self, source: int, target: int) -> Overlay:
+        """Return the overlay for one route, with every drained vertex but its ends absent."""
+        if not self.drained:
+            return self
+        return self._variant(self.drained - {source, target}, frozenset())
+
+    def leaving(self, source: int) -> Overlay:
+        """Return the overlay without the standing links out of drained vertices but `source`."""
+        return self._variant(frozenset(), self.drained - {source})
+
+    def undrained(self) -> Overlay:
+        """Return the overlay as it would be if every drain ended."""
+        return self._variant(frozenset(), frozenset()) if self.drained else self
+
+    def _variant(self, absent: frozenset[int], leaves: frozenset[int]) -> Overlay:
+        """Return a cached copy that expresses drains in the terms which the kernels know.
+
+        Args:
+            absent: Further absent vertices.
+            leaves: The vertices that lose their outgoing standing links.
+        """
+        if (absent, leaves) not in self._variants:
+            if len(self._variants) >= _VARIANTS_MAX:
+                self._variants.clear()
+            standing = {v: () if v in leaves else links for v, links in self.standing.items()}
+            self._variants[absent, leaves] = Overlay(self.absent | absent, self.dead, standing)
+        return self._variants[absent, leaves]
 
     def columns(self, vertices: int) -> Corrections:
         """Return the overlay as cached arrays for the kernels, covering at least `vertices`."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import pairwise
 from random import Random
@@ -44,7 +44,8 @@ CHECKED_PAIRS = 4
 class RoutingView:
     """The network as one node knows it at the instant `at`, passed to a user's routing rule.
 
-    Sites are numbered from 0, in the order of `names`.
+    Sites are numbered from 0, in the order of `names`. When the rule chooses a hop, a drained site
+    has no links unless it holds the packet or is its destination.
     """
 
     _plan: ContactPlan
@@ -111,7 +112,7 @@ class RoutingView:
         self.sites_read.update(range(self._plan.n_sites))
         given = np.asarray(avoid if isinstance(avoid, np.ndarray) else list(avoid))
         sites = set((np.flatnonzero(given) if given.dtype == bool else given).tolist()) - {a, b}
-        overlay = Overlay(self._overlay.absent | sites, self._overlay.dead)
+        overlay = replace(self._overlay, absent=self._overlay.absent | sites, standing={})
         hops = earliest_arrival_at(self._plan, a, self.at, overlay, b).path(b)
         return [a, *(hop.node for hop in hops)] if hops or a == b else None
 
@@ -199,6 +200,8 @@ class OwnRule:
                 calling the rule if its next link is open.
         """
         here, destination = ends
+        if view._overlay.drained:
+            view = replace(view, _overlay=view._overlay.between(here, destination))
         plan = view._plan  # A node's instance outlasts the plan for which it was made.
         is_ours = len(path) > 1 and path[0] == here and is_site(path[1], plan.n_sites)
         contact = view.contact(here, path[1]) if is_ours else None
@@ -232,7 +235,7 @@ class OwnRule:
         while here != destination and not why:
             if here in left_by:
                 link = min(here, left_by[here]), max(here, left_by[here])
-                overlay = Overlay(overlay.absent, overlay.dead | {link})
+                overlay = overlay.with_dead([link])
             view = RoutingView(self._plan, overlay, at)
             decision = self.decide(view, (here, destination), path, size_bytes)
             read = max(read, len(view.sites_read))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 
 from meshd.core import Effect
@@ -214,13 +215,10 @@ class PlanRouter(Router):
         tree = search(self.corrected_plan, here, start, self._without(dead), target, size_bytes)
         return tree.first_hop(target), tree.arrival(target)
 
-    def _without(self, dead: DeadLinks) -> Overlay:
+    def _without(self, dead: DeadLinks, *, through_drained: bool = False) -> Overlay:
         """Return this node's overlay with the given dead links added."""
-        overlay = self.overlay
-        if not dead:
-            return overlay
-        met = frozenset(pairs_of(self.node_index.vertex, list(dead)))
-        return Overlay(overlay.absent, overlay.dead | met, overlay.standing)
+        overlay = self.overlay.undrained() if through_drained else self.overlay
+        return overlay.with_dead(pairs_of(self.node_index.vertex, dead)) if dead else overlay
 
     def predict(
         self,
@@ -229,8 +227,12 @@ class PlanRouter(Router):
         at: Instant,
         size_bytes: int = 0,
         dead: DeadLinks = (),
+        *,
+        through_drained: bool = False,
     ) -> Prediction | None:
-        path = self._path(source, destination, at, size_bytes, dead)
+        path = self._path(
+            source, destination, at, size_bytes, dead, through_drained=through_drained
+        )
         if path is None:
             return None
         nodes = self.node_index.node
@@ -254,6 +256,8 @@ class PlanRouter(Router):
         at: Instant,
         size_bytes: int = 0,
         dead: DeadLinks = (),
+        *,
+        through_drained: bool = False,
     ) -> Sequence[ArrivalHop] | None:
         """Return the hops that `predict` reports, between vertices instead of nodes."""
         vertex = self.node_index.vertex
@@ -262,17 +266,21 @@ class PlanRouter(Router):
         if a is None or b is None:
             return None
         if self.plan is None:
-            return self._standing_path((a, b), at, dead)
+            return self._standing_path((a, b), at, dead, through_drained=through_drained)
+        overlay = self._without(dead, through_drained=through_drained)
         if self.is_ruled(source, destination):
-            return ruled_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
-        return _fastest_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
+            return ruled_path(self.corrected_plan, (a, b), at, overlay, size_bytes)
+        return _fastest_path(self.corrected_plan, (a, b), at, overlay, size_bytes)
 
     def _standing_path(
-        self, ends: tuple[int, int], at: Instant, dead: DeadLinks
+        self, ends: tuple[int, int], at: Instant, dead: DeadLinks, *, through_drained: bool
     ) -> Sequence[ArrivalHop] | None:
         """Return a path in a mesh without a plan, where one search serves every departure time."""
         path = self._cache.standing_path(
-            (ends, dead), lambda: _fastest_path(None, ends, 0, self._without(dead))
+            (ends, dead, through_drained),
+            lambda: _fastest_path(
+                None, ends, 0, self._without(dead, through_drained=through_drained)
+            ),
         )
         if path is None:
             return None
@@ -327,7 +335,7 @@ class PlanRouter(Router):
         vertex = self.node_index.vertex
         if node in self.directory.verdicts or node not in vertex:
             return False
-        intact = Overlay(self.overlay.absent, frozenset(), self.overlay.standing)
+        intact = replace(self.overlay, dead=frozenset())
         here = vertex[self._me]
         far = vertex[node]
         there = earliest_arrival(self.plan, here, now, intact, far).arrival(far)
@@ -399,8 +407,12 @@ class PlanRouter(Router):
                 return True
         return False
 
-    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
-        path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
+    def is_reachable(
+        self, node: NodeId, now: Instant, tolerance: Tolerance, *, through_drained: bool = False
+    ) -> bool:
+        if self._is_cut_off(node):
+            return False
+        path = self.predict(self._me, node, now, through_drained=through_drained)
         return path is not None and not tolerance.is_gap(path.wait_ns)
 
     def _is_cut_off(self, node: NodeId) -> bool:

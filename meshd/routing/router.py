@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
 import msgspec
@@ -48,6 +47,7 @@ from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
 from meshd.routing.clocks import ClockOffsets
 from meshd.routing.directory import Directory
+from meshd.routing.drained_nodes import drained_among, drained_in
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.link_states import LinkStates
 from meshd.routing.local_health import LocalHealth
@@ -55,6 +55,8 @@ from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
 from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.pass_reports import Correction, PassReports, corrected
+from meshd.routing.prediction import PredictedHop as PredictedHop
+from meshd.routing.prediction import Prediction as Prediction
 from meshd.routing.retirements import departures_of
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.steady_clock import SteadyClock
@@ -83,44 +85,6 @@ class NextHop(msgspec.Struct, frozen=True, gc=False):
     """Time for this one hop: the transmission plus the link's delay."""
     path: tuple[int, ...] = ()
     """The sites from `node` onwards, if a user's rule chose the whole path. Otherwise empty."""
-
-
-@dataclass(frozen=True, slots=True)
-class PredictedHop:
-    """One hop of a predicted path: it leaves at `depart` and reaches `node` at `arrive`."""
-
-    node: NodeId
-    depart: Instant
-    arrive: Instant
-
-
-@dataclass(frozen=True, slots=True)
-class Prediction:
-    """The predicted path of a packet that is ready to leave `source` at `at`."""
-
-    at: Instant
-    source: NodeId
-    hops: tuple[PredictedHop, ...]
-    is_estimate: bool = False
-    """Whether no path is known yet, so that the only hop stands for an estimate of the whole."""
-
-    @property
-    def arrive(self) -> Instant:
-        return self.hops[-1].arrive if self.hops else self.at
-
-    @property
-    def travel_ns(self) -> Duration:
-        """The total time that the packet spends on links."""
-        return sum(hop.arrive - hop.depart for hop in self.hops)
-
-    @property
-    def wait_ns(self) -> Duration:
-        """The total time for which the packet waits for contacts."""
-        return self.arrive - self.at - self.travel_ns
-
-    @property
-    def path(self) -> tuple[NodeId, ...]:
-        return (self.source, *(hop.node for hop in self.hops))
 
 
 class Routing(msgspec.Struct, frozen=True):
@@ -197,6 +161,8 @@ class Router(ABC):
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
         self.directory = Directory(me, PlanGeometry())
+        self.drained: frozenset[NodeId] = frozenset()
+        """The members that have announced a drain. A route may begin or end there, but not pass."""
         self._link_states = LinkStates(me, self.contact_end)
         self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
         self._retired: tuple[RetiredSite, ...] = ()
@@ -235,6 +201,7 @@ class Router(ABC):
                 self._retired = sites
             case RosterLoaded(roster=roster):
                 self.directory.load_roster(roster)
+                self.drained = drained_among(self.directory, self.drained | drained_in(roster))
             case StatementAccepted(author=author, body=Presence() as presence):
                 if not self._learn(Member(author, presence, event.issued_at), now):
                     return []
@@ -270,6 +237,7 @@ class Router(ABC):
     def _remove_member(self, node: NodeId, now: Instant) -> list[Effect]:
         site = self.directory.site(node)
         self.directory.remove(node)
+        self._review_drain(node)
         self._link_states.reported.pop(node, None)
         self._pass_reports.update(node, PassReport(()), now)
         if self.plan is None or site is None:
@@ -316,7 +284,13 @@ class Router(ABC):
         """Record a node's presence, and return whether it changes the node's details or site."""
         if member.node not in self.directory.members:
             self.directory.grew_at = now
-        return self.directory.update(member)
+        is_changed = self.directory.update(member)
+        if is_changed:
+            self._review_drain(member.node)
+        return is_changed
+
+    def _review_drain(self, node: NodeId) -> None:
+        self.drained = (self.drained - {node}) | drained_among(self.directory, (node,))
 
     def _update_plan(self, event: PlanLoaded | OutagesChanged, now: Instant) -> None:
         """Apply the known outages to the contact plan that was loaded last."""
@@ -406,6 +380,7 @@ class Router(ABC):
                 absent=index.absent.union(gone),
                 dead=frozenset(pairs_of(vertex, self._down_links())),
                 standing=standing,
+                drained=frozenset(vertex[node] for node in self.drained).difference(gone),
             )
         return self._overlay
 
@@ -437,8 +412,8 @@ class Router(ABC):
 
     @property
     def has_failures(self) -> bool:
-        """Whether routes avoid a node that is gone, or a link differs from the plan."""
-        return bool(self.directory.gone or self.corrections or self._down_links())
+        """Whether routes avoid a node that is gone or drained, or a link differs from the plan."""
+        return bool(self.directory.gone or self.drained or self.corrections or self._down_links())
 
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
@@ -462,7 +437,13 @@ class Router(ABC):
             has_lost_one |= was_member and contact.begin <= now
         peers = self.peers_of(node, now)  # These include the far ends of standing links.
         has_lost_one |= bool(peers) and all(map(directory.is_gone, peers))
-        return has_lost_one and self.predict(self._me, node, now) is None
+        return has_lost_one and self.predict(self._me, node, now, through_drained=True) is None
+
+    def is_behind_drain(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node has no route now, but would have one if every drain ended."""
+        if not self.drained or self.predict(self._me, node, now):
+            return False
+        return self.predict(self._me, node, now, through_drained=True) is not None
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""
@@ -653,6 +634,8 @@ class Router(ABC):
         at: Instant,
         size_bytes: int = 0,
         dead: DeadLinks = (),
+        *,
+        through_drained: bool = False,
     ) -> Prediction | None:
         """Predict the path of a packet between any two known nodes, for a departure at `at`.
 
@@ -662,6 +645,7 @@ class Router(ABC):
             size_bytes: Adds the transmission time of this many bytes. With 0, the prediction is for
                 the first bit.
             dead: Further links to avoid.
+            through_drained: Lets the path cross drained nodes. Gossip does, but packets do not.
 
         Returns:
             None if either node is unknown or no path exists.
@@ -741,8 +725,14 @@ class Router(ABC):
         return False
 
     @abstractmethod
-    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
-        """Return whether a node has a route whose waits for contacts do not add up to a gap."""
+    def is_reachable(
+        self, node: NodeId, now: Instant, tolerance: Tolerance, *, through_drained: bool = False
+    ) -> bool:
+        """Return whether a node has a route whose waits for contacts do not add up to a gap.
+
+        Args:
+            through_drained: Lets the route cross drained nodes, as in `predict`.
+        """
 
     def standing_delay_ns(self, node: NodeId) -> Duration:
         """Return the measured one-way delay of the standing link to a neighbour, or 0 if none."""

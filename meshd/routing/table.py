@@ -72,11 +72,11 @@ class TableRequest:
         there = self.vertex.get(destination)
         if there is None:
             return None
-        without = replace(self.overlay, absent=self.overlay.absent | {here}, _columns={})
+        without = replace(self.overlay, absent=self.overlay.absent | {here})
         arrivals: list[tuple[Instant, NodeId]] = []
         for node in nodes:
             vertex = self.vertex.get(node)
-            if vertex is not None:
+            if vertex is not None and (vertex == there or vertex not in without.drained):
                 tree = earliest_arrival(self.plan, vertex, at, without, there)
                 if (arrive := tree.arrival(there)) is not None:
                     arrivals.append((arrive, node))

@@ -44,6 +44,8 @@ class FrozenRouter(PlanRouter):
         at: Instant,
         size_bytes: int = 0,
         dead: DeadLinks = (),
+        *,
+        through_drained: bool = False,
     ) -> Prediction:
         delays = self._mesh.delays[int(source)]
         hops = (

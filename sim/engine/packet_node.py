@@ -48,7 +48,7 @@ class PlainForwarder(Forwarder):
         recently been slow to acknowledge.
         """
         hop = self._router.next_hop(packet.destination, now, (), len(packet.payload))
-        if hop is None or hop.depart > now or hop.node in self._refusers:
+        if hop is None or hop.depart > now:
             return None
         if packet.source == self._me and self.full_links.are_known(now):
             return None

@@ -22,7 +22,7 @@ def contact_end_taken_for_silence(original):
 @together_with(Membership, "_has_second_opinion", lambda self, node, now: False)
 @mutant("one neighbour's suspicion declares a reachable node dead", PlanRouter, "is_reachable")
 def suspect_taken_for_gone(original):
-    return lambda self, node, now, tolerance: False
+    return lambda self, node, now, tolerance, **_: False
 
 
 @mutant("a suspicion is not withdrawn when the node is heard again", Membership, "handle")

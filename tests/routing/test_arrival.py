@@ -74,6 +74,8 @@ def brute_force(
     for now in range(start, 6 * LAST):
         for vertex, spent in sorted(frontier.pop(now, set())):
             first.setdefault(vertex, now)
+            if vertex in overlay.drained and vertex != source:
+                continue
             frontier.setdefault(now + 1, set()).add((vertex, spent))
             moves = [(b, now + d, False) for b, d in overlay.standing.get(vertex, ())]
             if not spent:
@@ -112,6 +114,7 @@ def plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
             (min(a, b), max(a, b)) for a, b in draw(st.lists(st.tuples(vertex, vertex), max_size=2))
         ),
         standing={site: tuple(peers) for site, peers in standing.items()},
+        drained=frozenset(draw(st.lists(st.integers(0, n), max_size=2))),
     )
     light = draw(st.sampled_from([moving, STILL]))
     plan = plan_from_contacts(kinds, contacts, light, window=(0, 2 * LAST))
@@ -232,7 +235,9 @@ def sparse_plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
     pairs = [(min(a, b), max(a, b)) for a, b, _, _ in contacts]
     dead = frozenset(rng.sample(pairs, rng.randrange(1 + len(pairs) // 4)))
     plan = plan_from_contacts(kinds, contacts, FixedLightTimes(0, light), window=(0, HOURS))
-    return plan, Overlay(frozenset(rng.sample(range(n), rng.randrange(2))), dead, standing)
+    absent = frozenset(rng.sample(range(n), rng.randrange(2)))
+    drained = frozenset(rng.sample(range(n + 2), rng.randrange(3)))
+    return plan, Overlay(absent, dead, standing, drained)
 
 
 @pytest.mark.long

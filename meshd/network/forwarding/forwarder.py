@@ -61,7 +61,6 @@ from meshd.routing.router import NextHop, Router, Routing
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import InputError, ProtocolError
-from protocols.features import DRAINED
 from protocols.forward import (
     CONGESTED,
     TAG_BYTES,
@@ -107,7 +106,7 @@ RETRY_NS = SECOND
 """Interval at which routing is retried for a packet that has no usable route or link."""
 
 DRAINED_RETRY_NS = MINUTE
-"""The same for a packet whose only route leads through a drained neighbour."""
+"""The same for a packet whose only route leads through a drained node."""
 
 DEAD_END_BACKOFF = Backoff(RETRY_NS, 8 * RETRY_NS)
 """Time for which a source-routed packet keeps its dead links after they have left it no path."""
@@ -180,8 +179,6 @@ class Forwarder:
         self._delivered: OrderedDict[PacketId, Instant] = OrderedDict()
         """Like `_seen`, this maps each packet to a time by which all its copies have expired."""
         self._draining = False
-        self._refusers: dict[NodeId, None] = {}
-        """The neighbours that have refused to relay a packet because they were draining."""
 
     def view(self) -> tuple[Custody, ...]:
         """Return the packets in custody, sorted by packet id and hop count."""
@@ -234,7 +231,6 @@ class Forwarder:
                 self._draining = drained
                 return []
             case LinkLost(node=node):
-                self._refusers.pop(node, None)
                 effects = self._route_all(self._custody.bound_for(node), now)
                 self._custody.forget_link(node)
                 return effects
@@ -316,13 +312,13 @@ class Forwarder:
         if not self._custody.has_room(packet, tag_bytes):
             return self._give_up(packet, "store-full", now)
         hop = self._router.next_hop(offer.destination, now, (), len(packet.payload) + tag_bytes)
-        if hop is None:
-            known = offer.destination in self._router.directory.members
-            return self._give_up(packet, "no-route" if known else "unknown-node", now)
-        if _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
+        if hop and _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
             packet = replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
-        if hop.arrive > packet.expires_at:
-            return self._give_up(packet, "expires-before-arrival", now)
+        is_late = hop is None or hop.arrive > packet.expires_at
+        if is_late and not self._may_await_undrain(packet, now):
+            known = offer.destination in self._router.directory.members
+            code = "no-route" if known else "unknown-node"
+            return self._give_up(packet, "expires-before-arrival" if hop else code, now)
         sealed = self.encryption.seal(packet, protection)
         if sealed is None:
             return self._give_up(packet, "unknown-node", now)
@@ -334,6 +330,15 @@ class Forwarder:
             effects += self._route(custody, now)
         code = self._turn_away(sealed)
         return effects + self._give_up(packet, code, now) if code else effects
+
+    def _may_await_undrain(self, packet: Packet, now: Instant) -> bool:
+        """Return whether a packet could arrive in time if drains ended, as they may at any time."""
+        router = self._router
+        if not router.drained:
+            return False
+        size_bytes = len(packet.payload)
+        route = router.predict(self._me, packet.destination, now, size_bytes, through_drained=True)
+        return route is not None and route.arrive <= packet.expires_at
 
     def _turn_away(self, packet: Packet) -> str:
         """Drop a packet that has just entered custody, if it waits and exceeds its share of room.
@@ -512,8 +517,6 @@ class Forwarder:
         custody = self._custody.packets.get(key)
         if custody is None or custody.sent_to != node:
             return []
-        if refused.code == "draining":
-            self._refusers[node] = None
         if refused.code == "busy" and custody.busy_count < BUSY_MAX:
             return self._requeue(replace(custody, busy_count=custody.busy_count + 1), now + BUSY_NS)
         return self._avoid(custody, node, now)
@@ -588,10 +591,6 @@ class Forwarder:
             return self._requeue(replace(custody, packet=packet), until)
         try:
             routing = self._next_hop(packet, now)
-            if self._refusers and routing.hop and routing.hop.node in self._drained(packet):
-                routing = self._route_around_drained(packet, now)
-                if routing.hop is None or routing.hop.depart > now:
-                    return self._wait_for_relay(custody, routing, now)
         except InputError as error:
             note = Note(error.code, {"message": error.message})
             return [note, *self._lose(custody, error.code, now)]
@@ -610,33 +609,6 @@ class Forwarder:
     def _lose(self, custody: Custody, code: str, now: Instant) -> list[Effect]:
         dropped = self._drop(custody.key)
         return self._give_up(custody.packet, code, now) + dropped
-
-    def _drained(self, packet: Packet) -> list[NodeId]:
-        """Return the neighbours that would refuse a packet, because they are still drained."""
-        members = self._router.directory.members
-        self._refusers = {
-            node: None
-            for node in self._refusers
-            if node in members and DRAINED in members[node].presence.features
-        }
-        address_of = self._router.address_of
-        return [
-            node for node in self._refusers if packet.destination not in (node, address_of(node))
-        ]
-
-    def _route_around_drained(self, packet: Packet, now: Instant) -> Routing:
-        marked = with_dead_links(packet, [(self._me, node) for node in self._drained(packet)])
-        return self._next_hop(marked, now)
-
-    def _wait_for_relay(self, custody: Custody, routing: Routing, now: Instant) -> list[Effect]:
-        """Hold a packet that only a drained neighbour could take now, until routes change."""
-        has_doubts = routing.is_searching or custody.packet.dead
-        until = now + self._router.pace.stretch(RETRY_NS if has_doubts else DRAINED_RETRY_NS)
-        if routing.hop is not None:
-            until = min(until, routing.hop.depart)
-        if not routing.is_searching:  # Some of the marked links may have recovered.
-            custody = replace(custody, packet=replace(custody.packet, dead=()))
-        return [*self._requeue(custody, until), *routing.effects]
 
     def _circling_until(self, packet: Packet) -> Instant:
         """Return the time until which a packet caught in a routing loop must pause, or 0 for no
@@ -666,6 +638,8 @@ class Forwarder:
             # Every route uses a link marked dead. Clear the marks, as some may have recovered.
             packet = replace(packet, dead=())
             custody = replace(custody, packet=packet)
+        if hop is None and self._router.is_behind_drain(packet.destination, now):
+            return self._requeue(custody, now + self._router.pace.stretch(DRAINED_RETRY_NS))
         if hop is not None and hop.depart > now:
             return self._hold_for_contact(custody, hop.depart, now)
         if hop is None or self._neighbours.ready_link(hop.node) is None:

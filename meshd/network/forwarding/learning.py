@@ -13,7 +13,6 @@ from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.node_index import pairs_of
-from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import OwnRule, RoutingView
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import NextHop, Router, Routing
@@ -173,8 +172,7 @@ class LearningRouter:
         vertex = router.node_index.vertex
         overlay = router.overlay
         if dead:
-            met = overlay.dead.union(pairs_of(vertex, list(dead)))
-            overlay = Overlay(overlay.absent, met, overlay.standing)
+            overlay = overlay.with_dead(pairs_of(vertex, dead))
         queued = self._custody.queued_bytes().items()
         load = {vertex[node]: size for node, size in queued if node in vertex}
         return RoutingView(self._plan, overlay, now, load)

@@ -501,13 +501,17 @@ class Membership:
             return "suspect"
         # If an accuser has withdrawn, a dead node is only suspect until the next review. Routes
         # avoid a node during its outage, so the lack of one proves nothing then.
-        if accusers or is_away or self._router.is_reachable(node, now, PROMPT):
+        if accusers or is_away or self._is_in_contact(node, now):
             return "suspect"
         if self._deserves_patience(node, now):
             self._awaited.add(node)
             return "suspect"
         self._accusers[node] = suspecting
         return "gone"
+
+    def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
+        """Return whether gossip, which even drained nodes pass on, reaches a node without a gap."""
+        return self._router.is_reachable(node, now, PROMPT, through_drained=True)
 
     def _spared_until(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when the report expires of a sole accuser that has counted too few passes.
@@ -536,7 +540,7 @@ class Membership:
             return True
         if len(passes) == 1 or max(passes.values()) >= MISSED_PASSES_MAX:
             return max(passes.values()) < MISSED_PASSES_MAX
-        near = (each for each in passes if self._router.is_reachable(each, now, PROMPT))
+        near = (each for each in passes if self._is_in_contact(each, now))
         return sum(map(passes.__getitem__, near)) < MISSED_PASSES_MAX
 
     def _is_beyond_plan(self, node: NodeId) -> bool:
@@ -556,7 +560,7 @@ class Membership:
         if not all(router.is_intermittent(accuser, now) for accuser in accusers):
             return False
         links = tuple((accuser, node) for accuser in sorted(accusers))
-        return router.predict(self._me, node, now, dead=links) is not None
+        return router.predict(self._me, node, now, dead=links, through_drained=True) is not None
 
     def _has_second_opinion(self, node: NodeId, now: Instant) -> bool:
         """Return whether a later contact will show if a suspect or only one link has failed.
@@ -567,7 +571,7 @@ class Membership:
         router = self._router
         if self._links and router.geometry.is_ground(router.directory.site(node)):
             return False
-        return router.predict(self._me, node, now) is not None
+        return router.predict(self._me, node, now, through_drained=True) is not None
 
 
 _CODES: dict[Verdict | None, str] = {

@@ -340,8 +340,8 @@ def test_a_source_holds_datagrams_back_and_sends_them_at_the_rate_of_a_far_link(
 
 def test_packets_wait_for_a_drained_relay_without_asking_it_again():
     harness = linked(A)
-    advertise(harness, B, DRAINED)
     assert sent(offer(harness, "p", C, 500))
+    advertise(harness, B, DRAINED)
     assert not harness.get(B, Refused(PacketId("p"), 1, "draining"))
     assert not offer(harness, "q", C, 500)
     assert sent(offer(harness, "for the relay", B))

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
-
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
-from meshd.routing.router import Prediction, Router
+from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.succession import is_drained
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -147,28 +144,11 @@ class LeaseDeadlines:
             wait_ns = self._router.pace.stretch(patience_ns) + 2 * slack_ns
             wait_ns += self.thin_allowance_ns(node, now)
             leaves_at = now + trip_ns + wait_ns
-            route = self._renewal_route(node, leaves_at)
+            route = self._router.predict(node, self._me, leaves_at)
             arrives_at = leaves_at + trip_ns if route is None else route.arrive
             has_gap = PROMPT.is_gap(arrives_at - leaves_at - trip_ns)
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
         return deadlines[node, patience_ns] + self.backlog_ns(node, now)
-
-    def _renewal_route(self, node: NodeId, at: Instant) -> Prediction | None:
-        """Predict the route of a holder's renewal around drained nodes, which refuse to relay it.
-
-        If there is no such route, the result is the usual one, since a drain may end at any time.
-        """
-        router = self._router
-        route = usual = router.predict(node, self._me, at)
-        avoided: set[tuple[NodeId, NodeId]] = set()
-        while route is not None:
-            drained = {hop.node for hop in route.hops[:-1] if is_drained(router, hop.node)}
-            links = {link for link in pairwise(route.path) if drained.intersection(link)}
-            if links <= avoided:
-                return route
-            avoided |= links
-            route = router.predict(node, self._me, at, dead=tuple(sorted(avoided)))
-        return usual
 
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect a holder and this node."""
@@ -205,7 +185,7 @@ class LeaseDeadlines:
         A gap may lie wholly between one renewal and the expiry, where `renewal_due_at` misses it.
         """
         left_at = now - self._router.pace.stretch(2 * SECOND)
-        route = self._renewal_route(node, left_at)
+        route = self._router.predict(node, self._me, left_at)
         if route is None or route.arrive > now:
             return False
         return PROMPT.stretched(self._router.pace).is_gap(route.wait_ns)
