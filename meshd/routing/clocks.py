@@ -7,10 +7,12 @@ node that has sent it a packet. No clock is ever adjusted.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.bounds import NANOSECONDS_MAX
+from protocols.forward import Hop
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 AGREEMENT_NS = 50 * MILLISECOND
@@ -63,6 +65,10 @@ class ClockOffsets:
 
     def ahead_ns(self, node: NodeId) -> Duration:
         return self._ahead_ns.get(node, 0)
+
+    def differs_along(self, hops: Iterable[Hop]) -> bool:
+        """Return whether a packet has visited a node whose clock is known to differ from ours."""
+        return bool(self._ahead_ns) and any(hop.node in self._ahead_ns for hop in hops)
 
     def extremes_ns(self) -> tuple[Duration, Duration]:
         """Return the most by which this node's clock is behind any other, and ahead of any."""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
+from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.directory import Directory
 from protocols.record import PassDeviation, PassReport
 from protocols.types import Instant, NodeId
@@ -37,19 +38,27 @@ class PassReports:
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self._by_author: dict[NodeId, tuple[PassDeviation, ...]] = {}
+        self._updated_at: Instant = 0
 
     def update(self, author: NodeId, report: PassReport, now: Instant) -> None:
-        """Replace an author's report, and discard the deviations of all authors that are over."""
+        """Replace an author's report, and discard the deviations of all authors that are over.
+
+        A deviation is kept until it is over on every clock within the tolerance. All nodes thus
+        apply the same corrections, and a fast clock that is set right has lost none.
+        """
+        self._updated_at = now
+        since = now - CORRECTION_MAX_NS
         reports = {**self._by_author, author: report.deviations}
         current = (
-            (node, tuple(d for d in each if d.finish > now)) for node, each in reports.items()
+            (node, tuple(d for d in each if d.finish > since)) for node, each in reports.items()
         )
         self._by_author = {node: deviations for node, deviations in current if deviations}
 
     @property
     def own_missing(self) -> list[int]:
         """The tags of the peers whose links to this node are missing during a predicted pass."""
-        return [each.peer for each in self._by_author.get(self._me, ()) if not each.is_up]
+        own = self._by_author.get(self._me, ())
+        return [each.peer for each in own if not each.is_up and each.finish > self._updated_at]
 
     def corrections(self, directory: Directory) -> tuple[Correction, ...]:
         """Return the reported deviations that are credible, in a canonical order.

@@ -121,7 +121,36 @@ class PlanRouter(Router):
         if self.is_ruled(self._me, packet.destination):
             return Routing(packet, self.ruled_hop(packet, now, queued()))
         hop = self.next_hop(packet.destination, now, packet.dead, len(packet.payload))
+        if hop and self.plan and self.clocks.differs_along(packet.hops):
+            hop = self._onward_hop(packet, now) or hop
         return Routing(packet, hop)
+
+    def _onward_hop(self, packet: Packet, now: Instant) -> NextHop | None:
+        """Return the first hop of an open path through no node that a packet has visited, or None.
+
+        This is the loop prevention of path-vector routing. A node with another clock may not see
+        the pass for which the best route leads back to it, or it would have used that pass itself.
+        """
+        index = self.node_index
+        ends = index.vertex[self._me], index.vertex[packet.destination]
+        visited = {index.vertex[hop.node] for hop in packet.hops if hop.node in index.vertex}
+        avoided = frozenset(visited.difference(ends))
+        size_bytes = len(packet.payload)
+        start = self._cache.departure_time(now, packet.dead)
+
+        def search() -> RouteStart:
+            overlay = self._without(packet.dead)
+            overlay = replace(overlay, absent=overlay.absent | avoided)
+            path = _fastest_path(self.corrected_plan, ends, start, overlay, size_bytes)
+            if not path or PROMPT.is_gap(_wait_ns(path, start)):
+                return None, None
+            return path[0], path[-1].arrive
+
+        hop, arrive = self._cache.route_start((ends[1], size_bytes, packet.dead, avoided), search)
+        if hop is None or arrive is None:
+            return None
+        is_closed = hop.depart < now and not self._still_open(hop, now, size_bytes)
+        return None if is_closed else self._leaving_at(hop, arrive, now)
 
     def learn_from(self, packet: Packet, now: Instant) -> tuple[list[Effect], list[Effect]]:
         """Learn nothing, because gossip tells this node about every other node."""
@@ -135,8 +164,7 @@ class PlanRouter(Router):
     def next_hop(
         self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
     ) -> NextHop | None:
-        index = self.node_index
-        vertex = index.vertex.get(destination)
+        vertex = self.node_index.vertex.get(destination)
         if vertex is None:
             return None
         if self.plan is None:  # Standing links add only their delay, so all sizes share a search.
@@ -152,13 +180,13 @@ class PlanRouter(Router):
             if not dead and len(self.unrouted) < UNROUTED_MAX:
                 self.unrouted.add(destination)
             return None
+        return self._leaving_at(hop, arrive, now)
+
+    def _leaving_at(self, hop: ArrivalHop, arrive: Instant, now: Instant) -> NextHop:
+        """Convert the first hop of a cached route, and delay it so that it is not before `now`."""
         late = max(0, now - hop.depart)
-        return NextHop(
-            index.node[hop.node],
-            hop.depart + late,
-            arrive + late,
-            hop.arrive - hop.depart,
-        )
+        node = self.node_index.node[hop.node]
+        return NextHop(node, hop.depart + late, arrive + late, hop.arrive - hop.depart)
 
     def is_ruled(self, source: NodeId, destination: NodeId) -> bool:
         """Return whether a user's routing rule, instead of the built-in one, applies to two nodes.

@@ -49,7 +49,7 @@ class RouteCache:
     def __init__(self) -> None:
         self._trees: dict[int, ArrivalTree] = {}
         self._delays: dict[int, Delays] = {}
-        self._paths: dict[tuple[int, int, DeadLinks], RouteStart] = {}
+        self._paths: dict[Hashable, RouteStart] = {}
         self._departures: dict[DeadLinks, Instant] = {}
         self._standing: dict[Hashable, Sequence[ArrivalHop] | None] = {}
         self._tick: Instant = 0
@@ -79,13 +79,11 @@ class RouteCache:
             return self._departures[dead]
         return _cached(self._departures, dead, lambda: now, TREES_MAX)
 
-    def route_start(
-        self, key: tuple[int, int, DeadLinks], search: Callable[[], RouteStart]
-    ) -> RouteStart:
+    def route_start(self, key: Hashable, search: Callable[[], RouteStart]) -> RouteStart:
         """Return the cached route to one destination, calling `search` on a cache miss.
 
         Args:
-            key: The destination vertex, the packet's size in bytes, and the dead links to avoid.
+            key: The destination vertex, the packet's size in bytes, and what the route avoids.
         """
         return _cached(self._paths, key, search, PATHS_MAX)
 

@@ -58,7 +58,7 @@ FINDINGS = {
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
     "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",
-    "correction-expired-on-a-fast-clock": "Routes agree only if their corrections do.",
+    "correction-expired-on-a-fast-clock": "A fast clock discards no correction early.",
     "withdrawal-dropped-in-a-lattice": "A lost withdrawal of a suspicion is repaired.",
 }
 """The name of each stored scenario, and what it shows."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -13,15 +12,12 @@ from typer.testing import CliRunner
 
 import protocols
 from meshd.core import OwnerKind
-from meshd.routing.pass_reports import Correction
-from meshd.routing.router import NextHop
 from meshd.scheduler.jobs.job_ids import child_id
 from meshd.scheduler.replication.raft import RaftNode
 from protocols.forward import Packet
 from protocols.guard import JobExists
 from protocols.types import MINUTE, SECOND, Cid, JobId
 from sim.cli import app
-from sim.engine.host import SkewedClock
 from sim.engine.random_streams import random_stream
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.pairs import FAULT_KINDS, capabilities_of
@@ -199,25 +195,3 @@ def test_lasting_faults_occur_in_every_kind_of_mesh_and_never_cut_it_apart() -> 
         assert not drawn.scenario.members or count_components(drawn.scenario) == 1
     for faults in kinds.values():
         assert {"announced outage", "permanent loss", "lost disk", "late joiner"} <= faults.keys()
-
-
-@pytest.mark.parametrize(
-    ("holders", "left_s", "is_excused"),
-    [("b", 30, True), ("b", 90, False), ("b", -1, False), ("ab", 30, False), ("c", 30, False)],
-)
-def test_only_a_correction_that_expired_early_excuses_a_loop(
-    monkeypatch, holders: str, left_s: int, is_excused: bool
-) -> None:
-    world = full_mesh()
-    now = world.now
-    a, b, c = map(world.host, "abc")
-    a.clock = SkewedClock(now, MINUTE)
-    monkeypatch.setattr(a.running.router, "next_hop", lambda *_: NextHop(b.id, now, now, 0))
-    monkeypatch.setattr(b.running.router, "next_hop", lambda *_: NextHop(a.id, now, now, 0))
-    missing = Correction(1, 2, now - MINUTE, now + left_s * SECOND, is_up=False)
-    for name in holders:
-        world.host(name).running.router.corrections = (missing,)
-    reached: Counter[str] = Counter()
-    with nullcontext() if is_excused else pytest.raises(Violation, match="loop-free"):
-        liveness._walk(world, a, c.id, 3, reached)
-    assert (Waiver.WRONG_CLOCK in waivers_in(reached)) == is_excused

@@ -54,6 +54,7 @@ from meshd.network.forwarding.flow_control import FlowControl, LaneVerdict
 from meshd.network.forwarding.full_links import FullLinks
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.network.forwarding.learning import LearningRouter
+from meshd.network.forwarding.loops import links_to_give_up
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.presence_lookups import PresenceLookups
 from meshd.routing.route_rates import RouteRates
@@ -502,13 +503,9 @@ class Forwarder:
         back and forth. A source-routed packet is exempt, because its repairs backtrack on purpose.
         """
         hops = (*packet.hops, Hop(self._me, now))
-        if isinstance(packet, RoutedPacket):
+        if isinstance(packet, RoutedPacket) or self._me not in [hop.node for hop in packet.hops]:
             return replace(packet, hops=hops)
-        returned = [
-            (self._me, after.node)
-            for hop, after in pairwise(packet.hops)
-            if hop.node == self._me and (self._me, after.node) not in packet.dead
-        ]
+        returned = links_to_give_up(self._me, self._router, packet, now)
         dead = (*packet.dead, *returned)[-DEAD_LINKS_MAX:]
         return replace(packet, hops=hops, dead=dead)
 
