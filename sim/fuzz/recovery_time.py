@@ -22,8 +22,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.units import parse_duration
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
-from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND
 from sim.scenario.actions import Destroy, Falsify, Revoke, Serve, Standing, Submit, Wipe
@@ -87,7 +87,8 @@ def _loss_s(scenario: Scenario) -> float:
         return 0
     awaits_witness = Destroy in kinds and scenario.constellation and scenario.link.isl != "lattice"
     passes_ns = 2 * PASS_TOLERANCE_NS if Destroy in kinds and scenario.contacts else 0
-    return (LOST_NS + (OVERTIME_MAX_NS if awaits_witness else passes_ns)) / SECOND
+    sink_ns = PATIENCE[AwaitedRole.SINK].restart_ns
+    return (sink_ns + (OVERTIME_MAX_NS if awaits_witness else passes_ns)) / SECOND
 
 
 def _penalty_s(scenario: Scenario) -> float:

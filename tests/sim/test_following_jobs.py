@@ -7,9 +7,9 @@ import pytest
 from meshd.core import JobCancelled, JobForgotten, JobRetried, Note, RetiredSite, RetirementsChanged
 from meshd.network import retries
 from meshd.orbits.contacts import plan_from_contacts
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.scheduler.jobs import following, predecessors, recovery_answers
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
-from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from meshd.scheduler.jobs.replicated_rows import RecordCheck
 from meshd.scheduler.jobs.source_names import input_label
 from meshd.scheduler.jobs.states import JobStatus, JobView
@@ -185,7 +185,7 @@ def test_a_chain_waits_for_its_lost_sink_only_once(sink):
     world.kill(sink)
     view = ended(world, third, 10 * MINUTE)
     assert_took_all(view, second, "q")
-    assert view.row.ended_at - world.job(job).row.ended_at < LOST_NS
+    assert view.row.ended_at - world.job(job).row.ended_at < PATIENCE[AwaitedRole.SINK].restart_ns
 
 
 @long
@@ -207,7 +207,11 @@ def test_a_follower_waits_in_full_for_a_sink_that_is_lost_a_second_time():
     waits = Conditions(scheduler.coordinator, scheduler.loads, lambda _: [], 1, world.now)
     wait = waits.of_job(scheduler.coordinator.store.jobs[second])
     assert (wait.reason, wait.node) == (Awaited.MISSING_SINK, sink)
-    assert lost_at + LOST_NS <= wait.until <= ended(world, second).row.ended_at
+    assert (
+        lost_at + PATIENCE[AwaitedRole.SINK].restart_ns
+        <= wait.until
+        <= ended(world, second).row.ended_at
+    )
 
 
 @long

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
-from meshd.scheduler.jobs.coordinator import deliveries, sink_failover
+from meshd.routing.availability import PATIENCE, AwaitedRole, Patience
+from meshd.scheduler.jobs.coordinator import deliveries
 from meshd.scheduler.jobs.coordinator.thieves import choose_thief
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from protocols.cid import cid_of
@@ -67,7 +68,7 @@ def running_sites(world: World, names: list[str]) -> list[int]:
 def test_an_unsplit_job_replaces_a_far_sink_only_if_it_stays_silent(
     monkeypatch: pytest.MonkeyPatch, returns: bool
 ) -> None:
-    monkeypatch.setattr(sink_failover, "LOST_NS", 40 * SECOND)
+    monkeypatch.setitem(PATIENCE, AwaitedRole.SINK, Patience(40 * SECOND))
     monkeypatch.setattr(deliveries, "DELIVERY_NS", 3 * SECOND)
     world, names = mesh(ONE_RING)
     sink = world.host(names[4]).id

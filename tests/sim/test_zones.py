@@ -7,7 +7,8 @@ import numpy as np
 import pytest
 
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ZonesWanted
-from meshd.scheduler.jobs.coordinator import sink_failover, splitter
+from meshd.routing.availability import PATIENCE, AwaitedRole, Patience
+from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
@@ -40,7 +41,7 @@ def delivered(world: World, job: JobId) -> int:
 @pytest.fixture
 def small_children(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(splitter, "CHILD_SHARDS_MAX", 10)
-    monkeypatch.setattr(sink_failover, "LOST_NS", 10 * SECOND)
+    monkeypatch.setitem(PATIENCE, AwaitedRole.SINK, Patience(10 * SECOND))
 
 
 @pytest.mark.extended

@@ -31,10 +31,6 @@ COPIES = {
 EXCEPTIONS = {
     ("gap", "meshd/routing/tolerances.py"),
     ("gap", "meshd/network/blobs/requests.py"),  # It asks whether a request lives long enough.
-    (
-        "gap",
-        "meshd/scheduler/jobs/coordinator/sink_failover.py",
-    ),  # It asks whether its own timeout suffices.
     ("backoff", "meshd/scheduler/power/forecast.py"),  # It doubles a search's stride, not a wait.
     ("pace", "meshd/routing/outages.py"),  # It derives a slower `Pace` for its lead times.
 }

@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.core import JobCancelled, RunShard
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
-from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobRow, JobStatus, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
@@ -140,7 +140,11 @@ def awaiting_its_sink():
     world.run_for(30 * SECOND)
     assert job_at(world, "a", job).state is JobState.AWAITING_SINK
     failover_at = world.job(job).sink_failover_at
-    assert lost_at + LOST_NS <= failover_at < world.now + LOST_NS
+    assert (
+        lost_at + PATIENCE[AwaitedRole.SINK].restart_ns
+        <= failover_at
+        < world.now + PATIENCE[AwaitedRole.SINK].restart_ns
+    )
     return world, job, failover_at
 
 
@@ -159,14 +163,14 @@ def test_a_job_stops_waiting_when_its_sink_returns():
     world.restart("d")
     world.run_for(10 * SECOND)
     assert world.job(job).sink_failover_at is None
-    world.run_for(LOST_NS)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns)
     assert (status_at(world, "a", job), world.job(job).row.sinks) == (JobStatus.COMPLETED, ())
 
 
 def test_a_job_can_be_cancelled_while_it_waits_for_its_sink():
     world, job, _ = awaiting_its_sink()
     world.inject(world.host("a"), JobCancelled(job))
-    world.run_for(LOST_NS)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns)
     view = world.job(job)
     assert (view.row.status, view.row.sinks) == (JobStatus.CANCELLED, ())
     assert view.sink_failover_at is None

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.node.node import NodeConfig
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.coordinator.sink_failover import LOST_NS
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.replicas import choose_replicas
@@ -82,7 +82,7 @@ def test_results_stay_with_the_leader_where_their_sink_is_lost_for_good() -> Non
     while not world.recorder.jobs[job].reports["delivered"]:
         world.run_for(SECOND // 10)
     world.kill("a")
-    world.run_for(LOST_NS)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns)
     assert status(world, job) is JobStatus.RUNNING  # The sink might just be restarting.
     world.run_for(MINUTE)
     view = world.job(job)
@@ -99,7 +99,7 @@ def test_a_job_for_a_sink_that_is_already_lost_completes() -> None:
     world.kill("c")
     world.run_for(MINUTE)
     job = submit(world, "a", "c", estimate_s=1.0)
-    world.run_for(LOST_NS + MINUTE)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns + MINUTE)
     view = world.job(job)
     assert view is not None and view.row.status is JobStatus.COMPLETED
     assert world.name_of(view.sink) == "a"
@@ -111,9 +111,9 @@ def test_a_restarted_sink_receives_its_results() -> None:
     job = submit(world, "a", "a", estimate_s=30.0)
     world.run_for(SECOND)
     world.kill("a")
-    world.run_for(LOST_NS // 2)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns // 2)
     world.restart("a")
-    world.run_for(LOST_NS)
+    world.run_for(PATIENCE[AwaitedRole.SINK].restart_ns)
     view = world.job(job)
     assert view is not None and view.row.status is JobStatus.COMPLETED
     assert world.name_of(view.sink) == "a" and view.row.sinks == ()

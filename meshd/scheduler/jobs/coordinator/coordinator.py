@@ -153,9 +153,7 @@ class JobCoordinator:
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
         self.leases = Leases(context, loads, self.store, replicator, rule, damage, scout)
         self._grants = self.leases.grants
-        self._sink_failover = SinkFailover(
-            me, router, self.store, self.deliveries, replicator, is_revoked
-        )
+        self._sink_failover = SinkFailover(context, self.store, self.deliveries, replicator)
         constraints = PlacementConstraints(router)
         costs = TransferCosts(context)
         self.broker = ResourceBroker(me, loads, constraints, costs, rng, context.pace, rule)
@@ -516,7 +514,7 @@ class JobCoordinator:
         begun = self.store.begun()
         for job in [j for j in self.store.running.values() if j.sink == node or j.name in begun]:
             if node == job.sink:
-                self._sink_failover.review(job, now, is_declared_gone=is_gone)
+                self._sink_failover.review(job, now)
             if verdict == "alive" or job.name not in begun:
                 continue
             shards = [number for number, row in job.rows_held() if row.holder == node]

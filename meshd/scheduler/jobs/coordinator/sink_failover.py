@@ -1,17 +1,16 @@
 """Sink failover: if a job's sink is permanently lost, the job's coordinator becomes the sink.
 
-A sink is missing if it is gone, or if it leaves results unanswered where nobody could report it as
-gone. Either way the job is AWAITING_SINK for `LOST_NS`, and then replaces a sink that is still
-missing. The time before a following job's start counts too, and so does the time for which a
-suspected sink has awaited a second witness.
+A sink is missing if it is out of reach, or if it leaves results unanswered where nobody could
+report it as gone. Either way the job is AWAITING_SINK for the time that `PATIENCE` gives, and then
+replaces a sink that is still missing. The time before a following job's start counts too, and so
+does the time for which a suspected sink has awaited a second witness.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from meshd.core import Effect, ReportJob
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
+from meshd.routing.availability import PATIENCE, Availability, AwaitedRole, Reachability
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
@@ -19,10 +18,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import sink_row
 from meshd.scheduler.jobs.states import Phase
-from protocols.types import MINUTE, SECOND, Instant, NodeId
-
-LOST_NS = 2 * MINUTE
-"""Time for which a sink must be gone before it is replaced. Restarts take less time than this."""
+from protocols.types import SECOND, Instant, NodeId
 
 ANSWER_NS = 15 * SECOND
 """Time within which a sink usually answers an announcement. A shorter silence means nothing."""
@@ -33,33 +29,32 @@ class SinkFailover:
 
     def __init__(
         self,
-        me: NodeId,
-        router: Router,
+        context: NodeContext,
         store: JobStore,
         deliveries: Deliveries,
         replicator: JobReplicator,
-        is_revoked: Callable[[NodeId], bool],
     ) -> None:
-        self._is_revoked = is_revoked
-        self._me = me
-        self._router = router
+        self._me = context.me
+        self._router = context.router
+        self._absences = context.absences
         self._store = store
         self._deliveries = deliveries
         self._replicator = replicator
 
-    def review(self, job: ActiveJob, now: Instant, *, is_declared_gone: bool = False) -> None:
+    def review(self, job: ActiveJob, now: Instant) -> None:
         """Begin or end the wait for a job's sink, according to what this node knows now."""
-        job.on_sink_verdict(now, is_absent=self._is_absent(job.sink, now))
+        availability = self._absences.availability(job.sink, now)
+        job.on_sink_verdict(now, is_absent=availability.missed_since is not None)
         if not job.allows(JobEvent.SINK_MISSED):
             return
         since: Instant | None
-        if is_declared_gone or self._is_gone(job.sink, now):
+        if self._is_missing(job.sink, availability):
             since = job.sink_absent_since or now
         else:
             since = self._silent_since(job, now)
         if since is not None:
-            lost_ns = self._router.pace.stretch(LOST_NS)
-            job.on_sink_missed(max(since + lost_ns, now + ANSWER_NS))
+            patience_ns = self._absences.patience_ns(AwaitedRole.SINK, job.sink, now)
+            job.on_sink_missed(max(since + patience_ns, now + ANSWER_NS))
         elif job.allows(JobEvent.SINK_FOUND):
             job.apply(JobEvent.SINK_FOUND)
 
@@ -83,19 +78,19 @@ class SinkFailover:
 
     def on_timeout(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Make this node the sink, unless the sink that the job has waited for is back."""
-        if self._is_gone(job.sink, now) or self._silent_since(job, now) is not None:
+        availability = self._absences.availability(job.sink, now)
+        if self._is_missing(job.sink, availability) or self._silent_since(job, now) is not None:
             return self._replace(job, self._me, now)
         job.apply(JobEvent.SINK_FOUND)
         return []
 
-    def _is_absent(self, sink: NodeId, now: Instant) -> bool:
-        """Return whether a sink is gone, or a suspect that neither passes nor outages excuse."""
-        router = self._router
-        if sink not in router.directory.suspects:
+    def _is_missing(self, sink: NodeId, availability: Availability) -> bool:
+        """Return whether a sink has no route, and no later contact can be expected to bring one."""
+        if availability.has_route:
             return False
-        if router.directory.is_gone(sink):
-            return True
-        return sink not in router.outages.schedules and not router.awaits_pass(sink, now)
+        has_site = self._router.directory.site(sink) is not None
+        is_expected = availability.state is Reachability.EXPECTED and has_site
+        return not is_expected or self._absences.is_dead(sink)
 
     def _silent_since(self, job: ActiveJob, now: Instant) -> Instant | None:
         """Return since when a sink has been silent without an excuse, or None if it has not.
@@ -127,7 +122,7 @@ class SinkFailover:
             return router.is_reported_down(sink) and router.predict(self._me, sink, now) is None
         # A living sink withdraws a one-sided link at its next contact, so long gaps do not count.
         route = router.predict(self._me, sink, now)
-        return route is None or route.arrive < now + LOST_NS // 2
+        return route is None or route.arrive < now + PATIENCE[AwaitedRole.SINK].restart_ns // 2
 
     def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
@@ -155,20 +150,6 @@ class SinkFailover:
             if row.phase is Phase.FINISHED:
                 effects += self._deliveries.announce_result(job, shard, now)
         return effects
-
-    def _is_gone(self, sink: NodeId, now: Instant) -> bool:
-        """Return whether the sink is revoked, stranded, or unreachable for more than a gap.
-
-        Suspicion alone is not enough, since a suspect may be alive. That holds too if it has missed
-        the last pass that the plan covers.
-        """
-        if self._is_revoked(sink) or (sink != self._me and self._router.is_stranded(sink, now)):
-            return True
-        directory = self._router.directory
-        is_missed = sink in directory.suspects or directory.site(sink) is None
-        if not is_missed or sink == self._me or self._router.predict(self._me, sink, now):
-            return False
-        return directory.site(sink) is None or not self._router.awaits_pass(sink, now)
 
 
 def _is_overdue(job: ActiveJob, now: Instant) -> bool:
