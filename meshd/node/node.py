@@ -304,7 +304,7 @@ class Node:
     def _add_users_of_jobs(self, me: NodeId) -> None:
         """Create the machines that build on the scheduler."""
         context = self.context
-        self.services = Services(me, self.router, self.scheduler, self.trust)
+        self.services = Services(context, self.scheduler, self.trust)
         self.guarded = GuardedServices(context, self.scheduler, self.trust)
         self.service_calls = ServiceCalls(context, self.trust, self.guarded)
         self.standing = StandingOrigin(context, self.trust, self.config.result_retention)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import msgpack
 
-from meshd.core import RetiredSite, RetirementsChanged
+from meshd.core import RetiredSite, RetirementsChanged, ServiceWanted
 from meshd.routing.availability import Availability, Reachability
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import MINUTE, SECOND
 from sim.world import World
@@ -53,3 +55,14 @@ def test_a_node_in_a_planned_outage_is_expected_after_it():
     world.run_for(MINUTE)
     assert seen(world, "a", "b").state is Reachability.EXPECTED
     assert outage.finish <= seen(world, "a", "b").expected_at < outage.finish + MINUTE
+
+
+@pytest.mark.parametrize(("leaving", "staying"), [(1, 2), (2, 1)])
+def test_a_service_without_a_region_does_not_wait_for_a_pass(leaving, staying):
+    world = planned((0, leaving, 0, 10), (0, leaving, 200, 900), (0, staying, 0, 1_000))
+    world.run_for(20 * SECOND)
+    placement = PlacementSpec(nodes=(world.host("n1").id, world.host("n2").id))
+    turn = JobSpec("count", "onnx", (ShardSpec(),), placement=placement)
+    world.inject(world.host("n0"), ServiceWanted("count", msgpack.encode(turn), SECOND, 3))
+    world.run_for(20 * SECOND)
+    assert world.node("n0").services.view()[0].row.turn == 3

@@ -42,7 +42,8 @@ from meshd.core import (
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
-from meshd.routing.router import Router
+from meshd.network.context import NodeContext
+from meshd.routing.availability import AwaitedRole, Reachability
 from meshd.scheduler.jobs.identity import service_of
 from meshd.scheduler.jobs.job_ids import turn_id
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -81,9 +82,6 @@ TAKEN_MAX = 16
 
 LOOK_AGAIN_NS = SECOND
 """Interval at which a service is re-evaluated."""
-
-EXCLUDED_NS = MINUTE
-"""Time for which a service avoids a node after one of its turns has failed there."""
 
 FAILURE_BACKOFF = Backoff(SECOND, MINUTE)
 """Pause before a service's next turn, which grows with each consecutive failed turn."""
@@ -221,15 +219,10 @@ Driven = TypeVar("Driven", bound=Service)
 class TurnDriver(ABC, Generic[Driven]):
     """Submits the turns of services as jobs. A subclass decides how their states are stored."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        router: Router,
-        scheduler: Scheduler,
-        trust: Trust,
-    ) -> None:
-        self._me = me
-        self._router = router
+    def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
+        self._me = context.me
+        router = self._router = context.router
+        self._absences = context.absences
         self._scheduler = scheduler
         self._trust = trust
         self._constraints = PlacementConstraints(router)
@@ -342,7 +335,7 @@ class TurnDriver(ABC, Generic[Driven]):
         """Handle a failed turn: exclude its node, and retry from the same state with backoff."""
         row = service.row
         if row.node is not None:
-            service.excluded[row.node] = now + EXCLUDED_NS
+            service.excluded[row.node] = self._excluded_until(row.node, now)
         service.code = code
         service.why = code
         refused = service.take_refused() if self._blames_requests(service) else None
@@ -428,7 +421,7 @@ class TurnDriver(ABC, Generic[Driven]):
             self._release(standby.job)
             return [JobForgotten(standby.job)]
         if report.what in ("replaced", "starved", "failed", "refused"):
-            service.excluded[standby.node] = now + EXCLUDED_NS
+            service.excluded[standby.node] = self._excluded_until(standby.node, now)
             return self._drop_standby(service)
         return []
 
@@ -454,6 +447,13 @@ class TurnDriver(ABC, Generic[Driven]):
             return min(stays, key=lambda node: (service.excluded.get(node, 0), node), default=None)
         return longest_stay(stays)
 
+    def _excluded_until(self, node: NodeId, now: Instant) -> Instant:
+        """Return the time until which a service avoids a node that has just failed it."""
+        return now + self._absences.patience_ns(AwaitedRole.SERVICE_HOST, node, now)
+
+    def _is_in_reach(self, node: NodeId, now: Instant) -> bool:
+        return self._absences.availability(node, now).state is Reachability.IN_REACH
+
     def _meets_outage(self, service: Driven, node: NodeId | None, at: Instant) -> bool:
         """Return whether a turn that starts at `at` could run into a planned outage of a node."""
         spec = service.row.spec
@@ -476,7 +476,9 @@ class TurnDriver(ABC, Generic[Driven]):
         nodes = [node for node in nodes if node not in ineligible]
         nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
         if service.place is None:
-            stays = dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
+            far = {each.node for each in candidates if each.is_away}  # Only these need a search.
+            in_reach = [node for node in nodes if node not in far or self._is_in_reach(node, now)]
+            stays = dict.fromkeys(in_reach or nodes, now + AHEAD_NS + MINUTE)
         else:
             stays = self._overhead(service, nodes, now, at)
         good = {node: until for node, until in stays.items() if node not in service.excluded}
@@ -533,8 +535,8 @@ class TurnDriver(ABC, Generic[Driven]):
 class Services(TurnDriver[Service]):
     """Manages the services without guardians, whose states only this node stores."""
 
-    def __init__(self, me: NodeId, router: Router, scheduler: Scheduler, trust: Trust) -> None:
-        super().__init__(me, router, scheduler, trust)
+    def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
+        super().__init__(context, scheduler, trust)
         self._services: dict[str, Service] = {}
 
     def view(self) -> tuple[Service, ...]:

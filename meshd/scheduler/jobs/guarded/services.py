@@ -43,7 +43,6 @@ from meshd.scheduler.jobs.identity import first_guarded_run, is_guarded_turn
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import (
-    EXCLUDED_NS,
     LOOK_AGAIN_NS,
     REQUESTS_MAX,
     SERVICES_MAX,
@@ -80,7 +79,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     """
 
     def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
-        super().__init__(context.me, context.router, scheduler, trust)
+        super().__init__(context, scheduler, trust)
         self._ownership = Ownership(context.me, trust)
         self._groups = ServiceGroups(context, scheduler, self._ownership, self._on_step)
         self._led: dict[JobId, LedService] = {}
@@ -250,7 +249,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
         """Handle a turn's report, and prepare a handover if its state waits for room here."""
         if report.what == "delayed" and report.node == self._me and report.job in self._jobs:
-            self._jobs[report.job].group.full_until = now + EXCLUDED_NS
+            self._jobs[report.job].group.full_until = self._excluded_until(self._me, now)
         return super()._on_report(report, now)
 
     def _drop_old_turns(self) -> list[Effect]:
@@ -301,7 +300,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         service = LedService(definition.name, row, due_at, now, group=group, noted_turn=last.turn)
         service.why = "elected" if last.turn else "begun"
         if group.last_leader is not None:
-            service.excluded[group.last_leader] = now + EXCLUDED_NS
+            service.excluded[group.last_leader] = self._excluded_until(group.last_leader, now)
         return service
 
     # --- one turn after another -----------------------------------------------------------------
@@ -364,7 +363,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         is_grounded = self._groups.recruitment.is_grounded
         definition = service.group.definition
         risks = {
-            node: (node in service.excluded, is_grounded(definition, node), node != self._me)
+            node: (service.excluded.get(node, 0), is_grounded(definition, node), node != self._me)
             for node in stays
         }
         least = min(risks.values(), default=None)
