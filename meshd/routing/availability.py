@@ -165,6 +165,12 @@ class Absences:
         is_unknown = router.gossip_hops is None and node not in router.directory.members
         return (is_unknown or self.is_dead(node)) and not router.outages.is_away(node, now)
 
+    def is_excused(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node is in a planned outage, or this node may be the one cut off."""
+        directory = self._router.directory
+        gone = sum(each in directory.members for each in directory.gone)
+        return 2 * gone >= len(directory.members) or self._router.outages.is_away(node, now)
+
     def patience_ns(self, role: AwaitedRole, node: NodeId, now: Instant) -> Duration:
         """Return how long an absent node is waited for, according to `PATIENCE`."""
         patience = PATIENCE[role]

@@ -12,21 +12,19 @@ from collections.abc import Callable
 
 from meshd.core import Effect, FilesWanted
 from meshd.network.context import NodeContext
+from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.source_names import describe_input, may_take_output
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.job import Input
-from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
 HOLDER_GONE = "holder-gone"
 """The code of a shard whose published input is only on nodes that are gone."""
 
 RETURN_NS = 5 * MINUTE
 """Time for which shards wait for the only holder of their input after it is found to be gone."""
-
-RETURN_BY_PASS_NS = 24 * HOUR
-"""Time for which shards wait for such a holder if only a pass can show it, or a copy."""
 
 REVIEW_MIN_NS = 2 * SECOND
 """Shortest delay before a shard's missing holder is looked for again."""
@@ -44,8 +42,9 @@ class HeldInputs:
     def __init__(self, context: NodeContext) -> None:
         self._blob_holders = context.blob_holders
         self._router = context.router
-        self._missed: dict[NodeId, tuple[Instant, Instant]] = {}
-        """The issue time of each missing holder's presence, and the start of the wait for it."""
+        self._absences = context.absences
+        self._awaited_since: dict[NodeId, Instant] = {}
+        """The steady time at which the wait for each dead holder began."""
         self._next_search_at: Instant = 0
         """The steady time from which `search_copies` may request the lists of files again."""
         self.has_lists_within: Callable[[Duration, Instant], bool] = lambda age_ns, now: True
@@ -57,7 +56,7 @@ class HeldInputs:
         if not shard.held_by or shard.input is None:
             return None
         nodes = (shard.held_by, *self._blob_holders.of(shard.input))
-        return next((node for node in nodes if not self._is_gone(node)), None)
+        return next((node for node in nodes if not self._absences.is_dead(node)), None)
 
     def at_copies(
         self, job: ActiveJob, number: int, inputs: tuple[Input, ...]
@@ -66,7 +65,7 @@ class HeldInputs:
         moved = []
         for each in inputs[: len(job.spec_of(number).gathered or ())]:
             nodes = (each.node, *self._blob_holders.of(each.cid))
-            living = (node for node in nodes if not self._is_gone(node))
+            living = (node for node in nodes if not self._absences.is_dead(node))
             moved.append(Input(each.cid, next(living, each.node)))
         return (*moved, *inputs[len(moved) :])
 
@@ -83,7 +82,7 @@ class HeldInputs:
         if steady < self._next_search_at:
             return []
         lacks_gathered = any(
-            all(map(self._is_gone, (file.holder, *self._blob_holders.of(cid))))
+            all(map(self._absences.is_dead, (file.holder, *self._blob_holders.of(cid))))
             for cid, file in job.spec_of(number).gathered_inputs
         )
         if not lacks_gathered and not self.is_lost(job, number):
@@ -95,46 +94,33 @@ class HeldInputs:
         """Keep a row with a lost input from placement, and return whether the input may turn up."""
         holder = job.spec_of(number).held_by
         assert holder
-        member = self._router.directory.members.get(holder)
-        issued_at = member.issued_at if member else 0
-        is_new = holder not in self._missed or self._missed[holder][0] != issued_at
-        is_excused = self._is_excused(holder, now)
-        if is_new or is_excused:
-            self._missed[holder] = (issued_at, now)
-        waited_ns = now - self._missed[holder][1]
+        is_excused = self._absences.is_excused(holder, now)
+        waited_ns = self._count_wait(holder, now, is_excused=is_excused)
         delay_ns = REVIEW_MAX_NS // 4 if is_excused else waited_ns // 8
         review_at = now + min(max(REVIEW_MIN_NS, delay_ns), REVIEW_MAX_NS)
         job.claims.hold_back(number, AbsentHolder(holder, review_at, review_at, has_input=True))
-        is_patient = waited_ns < self._patience_ns(job, holder, now)
+        absences = self._absences
+        fetches_ns = self._router.pace.stretch(job.row.spec.failures_max * FETCH_NS)
+        patience_ns = absences.patience_ns(AwaitedRole.INPUT_HOLDER, holder, now)
+        is_patient = waited_ns < max(patience_ns, fetches_ns)
         if not may_take_output(job.row, job.shard_of(number)):
-            return is_patient and not self._router.outages.is_retired(holder, now)
-        if is_patient:
-            return True
-        return waited_ns < RETURN_BY_PASS_NS and not self.has_lists_within(waited_ns, now)
+            return is_patient and not absences.is_lost(holder, now)
+        may_be_listed = waited_ns < PATIENCE[AwaitedRole.INPUT_HOLDER].pass_ns
+        return is_patient or (may_be_listed and not self.has_lists_within(waited_ns, now))
 
-    def _is_gone(self, node: NodeId) -> bool:
-        """Return whether a node is gone. A retired node still has its own files."""
-        directory = self._router.directory
-        return node != directory.me and directory.is_gone(node)
-
-    def _is_excused(self, holder: NodeId, now: Instant) -> bool:
-        """Return whether a holder is in a planned outage, or this node may be the one cut off."""
-        directory = self._router.directory
-        gone = sum(node in directory.members for node in directory.gone)
-        return 2 * gone >= len(directory.members) or self._router.outages.is_away(holder, now)
-
-    def _patience_ns(self, job: ActiveJob, holder: NodeId, now: Instant) -> Duration:
-        """Return how long a job waits for a holder: no less than its retries of a fetch take."""
-        router = self._router
-        reboot_ns = router.pace.stretch(max(RETURN_NS, job.row.spec.failures_max * FETCH_NS))
-        if router.outages.is_retired(holder, now):
-            return reboot_ns
-        return max(reboot_ns, RETURN_BY_PASS_NS if router.is_intermittent(holder, now) else 0)
+    def _count_wait(self, holder: NodeId, now: Instant, *, is_excused: bool) -> Duration:
+        """Return how long a holder has been awaited since its latest death or its latest excuse."""
+        steady = self._router.steady
+        since = self._awaited_since.get(holder)
+        missed_since = self._absences.availability(holder, now).missed_since or 0
+        if since is None or is_excused or steady.mission_time(since) < missed_since:
+            since = self._awaited_since[holder] = steady.read(now)
+        return steady.read(now) - since
 
     def on_unfetched(self, job: ActiveJob, number: int, code: str, message: str) -> bool:
         """Record a row's failed fetch, and return whether it was of an input of a gone holder."""
         shard = job.spec_of(number)
-        if not shard.held_by or not self._is_gone(shard.held_by):
+        if not shard.held_by or not self._absences.is_dead(shard.held_by):
             return False
         if shard.input is None or shard.input not in message:
             return False
