@@ -71,11 +71,13 @@ class Patience:
     """The time that is allowed for a restart. It is stretched under a fast clock."""
     pass_ns: Duration = 0
     """The time that is allowed if only a pass can show that the node is back."""
+    deadline_share: float = 0.0
+    """The part of the job's deadline that is allowed."""
 
 
 PATIENCE: dict[AwaitedRole, Patience] = {
     AwaitedRole.SINK: Patience(2 * MINUTE),
-    AwaitedRole.INPUT_HOLDER: Patience(5 * MINUTE, pass_ns=24 * HOUR),
+    AwaitedRole.INPUT_HOLDER: Patience(5 * MINUTE, pass_ns=24 * HOUR, deadline_share=0.5),
     AwaitedRole.OUTPUT_HOLDER: Patience(5 * MINUTE),
     AwaitedRole.SECOND_HOLDER: Patience(2 * MINUTE),
     AwaitedRole.SERVICE_HOST: Patience(MINUTE),
@@ -171,14 +173,23 @@ class Absences:
         gone = sum(each in directory.members for each in directory.gone)
         return 2 * gone >= len(directory.members) or self._router.outages.is_away(node, now)
 
-    def patience_ns(self, role: AwaitedRole, node: NodeId, now: Instant) -> Duration:
-        """Return how long an absent node is waited for, according to `PATIENCE`."""
+    def patience_ns(
+        self, role: AwaitedRole, node: NodeId, now: Instant, deadline_ns: Duration = 0
+    ) -> Duration:
+        """Return how long an absent node is waited for, according to `PATIENCE`.
+
+        A lost node gets only `Patience.restart_ns`, in which other copies of its data may turn up.
+
+        Args:
+            deadline_ns: The whole time that the waiting job may take.
+        """
         patience = PATIENCE[role]
         restart_ns = self._router.pace.stretch(patience.restart_ns)
         if self.is_lost(node, now):
             return restart_ns
         needs_pass = patience.pass_ns and self._router.is_intermittent(node, now)
-        return max(restart_ns, patience.pass_ns if needs_pass else 0)
+        share_ns = round(patience.deadline_share * deadline_ns)
+        return max(restart_ns, share_ns, patience.pass_ns if needs_pass else 0)
 
     def _missed_since(self, node: NodeId, now: Instant) -> Instant | None:
         router = self._router

@@ -34,6 +34,9 @@ FAULTS_END_S = 120
 LOSS_RECOVERY_S = 900
 """Time for recovery if a node loses its files, since shards and copies first wait for it."""
 
+FOLLOWER_DEADLINE_S = 800.0
+"""Deadline of a following job. It awaits a dead holder for half of it, within `LOSS_RECOVERY_S`."""
+
 BRIEF_FAULTS: dict[str, type[Kill | Outage | Pause]] = {
     "crash": Kill,
     "isolate one": Outage,
@@ -148,7 +151,9 @@ class ChainScenario:
             estimate_s=round(rng.uniform(0.3, 2), 2),
             varying=rng.random() < 0.25,
         )
-        follower = Submit(source=first.source, sink=first.sink, estimate_s=0.5, deadline_s=3_600.0)
+        follower = Submit(
+            source=first.source, sink=first.sink, estimate_s=0.5, deadline_s=FOLLOWER_DEADLINE_S
+        )
         middle = replace(follower, name="middle 0", outputs_of=first.name, publish="middle")
         last = replace(follower, name="last 0", outputs_of=middle.name, takes="all")
         jobs = (first, middle, last)[: rng.randint(1, 3)]

@@ -8,9 +8,9 @@ from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistor
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
-from meshd.scheduler.jobs.source_names import describe_input
-from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
-from protocols.job import DISPLACED, PREEMPTED
+from meshd.scheduler.jobs.source_names import describe_input, held_inputs_of
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ShardRow
+from protocols.job import DISPLACED, PREEMPTED, Input
 
 _HAND_BACKS = {
     DISPLACED: "gave its place in the queue of {} to more urgent work",
@@ -76,18 +76,25 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
     for index, (shard, row) in enumerate(zip(view.row.spec.shards, view.rows, strict=False)):
-        if not shard.held_by or row.phase in (Phase.FINISHED, Phase.DELIVERED):
+        if row.phase in (Phase.FINISHED, Phase.DELIVERED):
             continue
         if view.row.code not in ("", "deadline", "holder-gone", row.code):
             continue
-        node = directory.name_of(shard.held_by)
-        file = describe_input(view.row, index)
-        if row.code == "blob-missing" and shard.input and shard.input in row.message:
-            return f"{file} is no longer on {node}: it was removed or replaced, or was damaged"
-        if directory.is_gone(shard.held_by) and row.code in ("", "holder-gone", *INPUT_ERRORS):
-            return f"{file} is only on {node}, which {directory.describe_absence(shard.held_by)}"
-        if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
-            return f"{file} could not be fetched from {node}"
+        for held in held_inputs_of(shard):
+            if trouble := _input_trouble(row, held, directory):
+                return f"{describe_input(view.row, index, held.cid)} {trouble}"
+    return ""
+
+
+def _input_trouble(row: ShardRow, held: Input, directory: Directory) -> str:
+    """Return what keeps a published input from a shard, as the end of a sentence, or ""."""
+    node = directory.name_of(held.node)
+    if row.code == "blob-missing" and held.cid in row.message:
+        return f"is no longer on {node}: it was removed or replaced, or was damaged"
+    if directory.is_gone(held.node) and row.code in ("", "holder-gone", *INPUT_ERRORS):
+        return f"is only on {node}, which {directory.describe_absence(held.node)}"
+    if row.code in INPUT_ERRORS and held.cid in row.message:
+        return f"could not be fetched from {node}"
     return ""
 
 

@@ -11,7 +11,9 @@ import re
 from meshd.network.files.outputs import SOURCE_MARK
 from meshd.scheduler.jobs.states import JobRow
 from protocols.bounds import TEXT_MAX
-from protocols.jobspec import JobSpec
+from protocols.job import Input
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import Cid
 
 _STDIN_LABEL = "standard input"
 """The label of an input that `job run --stdin` has read, which is not the name of a file."""
@@ -69,8 +71,22 @@ def may_take_output(row: JobRow, shard: int) -> bool:
     return bool(row.following) or "/shard-" in label or SOURCE_MARK in label
 
 
-def describe_input(row: JobRow, shard: int) -> str:
-    """Return words such as "the input of shard 3 (sat:a.tif)" for a message."""
+def held_inputs_of(shard: ShardSpec) -> list[Input]:
+    """Return a shard's published inputs, its own or gathered ones, each with its holder."""
+    if shard.held_by and shard.input:
+        return [Input(shard.input, shard.held_by)]
+    return [Input(cid, file.holder) for cid, file in shard.gathered_inputs]
+
+
+def describe_input(row: JobRow, shard: int, cid: Cid | None = None) -> str:
+    """Return words such as "the input of shard 3 (sat:a.tif)" for a message.
+
+    Args:
+        cid: The input that is meant, if the shard gathers several.
+    """
+    for gathered, file in row.spec.shards[shard].gathered_inputs:
+        if gathered == cid:
+            return f"an input of shard {shard} ({file.name})"
     name = input_label(row, shard) or row.spec.shards[shard].input
     return f"the input of shard {shard} ({name})"
 
