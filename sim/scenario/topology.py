@@ -18,6 +18,7 @@ from meshd.host.adapters.sky_files import (
     load_stations,
     read_sky_documents,
 )
+from meshd.network.forwarding.neighbours import HANDSHAKE_NS
 from meshd.orbits.contacts import (
     ContactPlan,
     LinkPolicy,
@@ -37,7 +38,7 @@ from meshd.queries.interchange.imported import joined_spans
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
-from protocols.types import HOUR, MINUTE, Duration, Instant
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 from sim.engine.sky_plans import SkyPlans
 from sim.scenario.actions import PublishSky, ServeModel
 from sim.scenario.errors import ScenarioError, at_key
@@ -416,7 +417,19 @@ def _topology_of_members(scenario: Scenario) -> Topology:
         plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names, rates_bps)
     _check_rates(scenario)
     cable_rates = {cable.between: rates_of(cable) for cable in scenario.cables}
-    return Topology(names, kinds, plan, cables=tuple(cables), cable_rates_bps=cable_rates)
+    topology = Topology(names, kinds, plan, cables=tuple(cables), cable_rates_bps=cable_rates)
+    return replace(topology, warnings=_long_cable_warnings(scenario))
+
+
+def _long_cable_warnings(scenario: Scenario) -> tuple[str, ...]:
+    """Name each cable on which a handshake times out. The emulator's programs need none."""
+    return tuple(
+        f"cables[{number}]: {' and '.join(cable.between)} cannot link with a light time of "
+        f"{cable.light}, because a handshake must make its round trip within "
+        f"{HANDSHAKE_NS // SECOND} s; shorten it, or use `contacts` with `contact_light`"
+        for number, cable in enumerate(scenario.cables)
+        if 2 * parse_duration(cable.light) >= HANDSHAKE_NS and not scenario.programs
+    )
 
 
 def _check_rates(scenario: Scenario) -> None:
