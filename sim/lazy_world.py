@@ -566,6 +566,8 @@ class LazyWorld(World):
             if self.fleet.alive[site] or (host is not None and host.name in self.destroyed):
                 continue
             self.fleet.alive[site] = True
+            if self.kept_down:
+                self.kept_down.discard(self.lattice.name_of(site))
             if host is not None and (host.rows or host.name in self._unconfigured):
                 self._start(host)
             elif host is not None:

@@ -145,8 +145,8 @@ class SetPartitions(Command[None], frozen=True):
     the network.
     """
 
-    isolated_group: tuple[str, ...] = ()
-    """Daemons that can reach each other, but not the rest of the mesh."""
+    isolated_groups: tuple[tuple[str, ...], ...] = ()
+    """Groups of daemons that are each partitioned from the rest of the mesh."""
     isolated_each: tuple[str, ...] = ()
     """Daemons that are each cut off from all other daemons."""
     cuts: tuple[tuple[str, str], ...] = ()

@@ -118,7 +118,8 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         """Replace all network partitions between daemons with those in the command."""
         partitions = self.medium.partitions
         partitions.clear()
-        partitions.isolate_group(frozenset(map(self.endpoint_of, command.isolated_group)))
+        for group in command.isolated_groups:
+            partitions.isolate_group(frozenset(map(self.endpoint_of, group)))
         partitions.isolate_each(frozenset(map(self.endpoint_of, command.isolated_each)))
         for a, b in command.cuts:
             partitions.cut(self.endpoint_of(a), self.endpoint_of(b))
@@ -297,7 +298,7 @@ class RealEnvironment(ExperimentEnvironment):
         partitions = self._partitions
         texts = [f"the link between {a} and {b} is cut" for a, b in partitions.cuts]
         texts += [f"every link of {name} is cut" for name in partitions.isolated_each]
-        if group := partitions.isolated_group:
+        for group in partitions.isolated_groups:
             texts.append(f"a partition separates {some_names(group)} from the other nodes")
         names = list(self._ends)
         for target in self.medium.impairments:

@@ -209,9 +209,9 @@ class ExperimentMesh(MeshObserver):
         context = runner.scenario, runner.setting, self.seed
         for step in steps_of(timed, *context, "", runner.warn_at_line, self._arrivals_rng):
             if step.at > now:
-                runner.schedule(step.at, step.action)
+                runner.schedule(step.at, step.action, step.ends)
             else:
-                name = await runner.act(step.action)
+                name = await runner.act(step.action, step.ends)
         return name
 
     def _time_of(self, action: Action, at: RunTime | None, now: Instant) -> Instant:

@@ -55,6 +55,7 @@ from sim.scenario.actions import (
     Restart,
     Restore,
 )
+from sim.scenario.actions.faults import HealPartition
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import affected_nodes, as_names
 from sim.scenario.schema import Scenario
@@ -89,7 +90,7 @@ STDERR_TAIL_BYTES = 2_000
 
 _FAULT_EVENTS: dict[type, str] = {
     **dict.fromkeys((Cut, Partition, Outage, Disturb), "fault-injected"),
-    **dict.fromkeys((Mend, Heal, Restore, Calm, Recover), "fault-ended"),
+    **dict.fromkeys((Mend, Heal, HealPartition, Restore, Calm, Recover), "fault-ended"),
 }
 """The event that the daemons log for each action on links, to explain the timeouts that follow."""
 

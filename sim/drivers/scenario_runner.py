@@ -16,6 +16,7 @@ from protocols.types import MILLISECOND, Instant, PacketId
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.faults.impairments import DisturbedTargets
+from sim.faults.overlaps import ActiveFaults
 from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.contacts import contacts_until
@@ -40,7 +41,7 @@ from sim.scenario.actions import (
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import obstacle_to_flows
 from sim.scenario.node_selection import affected_nodes, as_names
-from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
+from sim.scenario.schedule import HOLDER, ScheduledAction, ends_of, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import place_of_metric
 from sim.scenario.topology import Topology
@@ -97,6 +98,7 @@ class ScenarioRunner:
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
         self._disturbed = DisturbedTargets(self.warn)
+        self._faults = ActiveFaults(self.warn)
         mesh.recorder.on_warning = self.warn
         if isinstance(mesh, NodeMesh):
             mesh.world.jobs.sky_at = lambda at: self.setting.sky_at(at)
@@ -140,7 +142,8 @@ class ScenarioRunner:
                 await self.mesh.sample()
                 self._sample_at += self._sample_ns
             while self._steps and self._steps[0].at <= stop:
-                await self.act(self._steps.popleft().action)
+                step = self._steps.popleft()
+                await self.act(step.action, step.ends)
             if stop == at:
                 return
 
@@ -170,8 +173,11 @@ class ScenarioRunner:
             return at
         return self.mesh.now + max(REPORT_NS, (self.mesh.now - self.mesh.start) // REPORTS)
 
-    async def act(self, action: Action) -> str:
+    async def act(self, action: Action, ends: Action | None = None) -> str:
         """Perform an action now, and record it in the timeline unless it is an unlogged one.
+
+        Args:
+            ends: The only fault that the action is to end, as in `ScheduledAction`.
 
         Returns:
             The id of the packet or job that the action created, or "".
@@ -180,8 +186,15 @@ class ScenarioRunner:
             action = msgspec.structs.replace(action, nodes=await self._holder(action))
             if isinstance(action, Kill) and not action.nodes:
                 self.warn(f"`kill` of the {HOLDER} did nothing, because no node held a shard")
-            elif isinstance(action, Kill) and action.lasting:
-                self.schedule(self.mesh.now + parse_duration(action.lasting), action.undo())
+            else:
+                for step in ends_of(action, self.mesh.now):
+                    self.schedule(step.at, step.action, step.ends)
+        name = ""
+        for each in self._faults.actions_for(ScheduledAction(self.mesh.now, action, ends)):
+            name = await self._perform(each)
+        return name
+
+    async def _perform(self, action: Action) -> str:
         if isinstance(action, Standing):
             origin = self.mesh.recorder.standing.setdefault(action.name, action.source)
             if origin != action.source:
@@ -262,9 +275,9 @@ class ScenarioRunner:
             self.warn(f"{where}: {name!r} replaces {what}; {advice}", name)
         self.measured[name] = value
 
-    def schedule(self, at: Instant, action: Action) -> None:
+    def schedule(self, at: Instant, action: Action, ends: Action | None = None) -> None:
         """Add an action to the schedule, after those that are due at the same instant."""
-        insort(self._steps, ScheduledAction(at, action), key=lambda step: step.at)
+        insort(self._steps, ScheduledAction(at, action, ends), key=lambda step: step.at)
 
     async def run_to_end(self) -> Outcome:
         """Advance to the end of the scenario and return the outcome.

@@ -24,6 +24,7 @@ from sim.emulator.programs import Program
 from sim.emulator.routes import RoutePlanner
 from sim.emulator.session import SessionResult, run_session
 from sim.emulator.support import require_support
+from sim.faults.overlaps import effective_steps
 from sim.outcomes.flows import (
     BEHIND_COUNTER,
     RATE,
@@ -225,7 +226,7 @@ def _counters(totals: LoopTotals) -> dict[str, float]:
 
 
 def _timeline(steps: Sequence[ScheduledAction]) -> Iterator[TimelineEvent]:
-    for step in steps:
+    for step in effective_steps(steps):
         action = step.action
         yield TimelineEvent(step.at, str(action.__struct_config__.tag), affected_nodes(action))
 

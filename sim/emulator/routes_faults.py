@@ -10,6 +10,7 @@ from typing import NamedTuple
 from meshd.orbits.sky import parse_duration
 from protocols.types import Duration, Instant
 from sim.engine.medium import ImpairmentTarget, impairment_between
+from sim.faults.overlaps import effective_steps
 from sim.scenario.actions import (
     Action,
     Calm,
@@ -25,6 +26,7 @@ from sim.scenario.actions import (
     Restart,
     Restore,
 )
+from sim.scenario.actions.faults import HealPartition
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import affected_nodes, impairment_targets
 from sim.scenario.schedule import HOLDER, schedule_of
@@ -70,8 +72,8 @@ class LinkFaults:
     killed: frozenset[int] = frozenset()
     isolated: frozenset[int] = frozenset()
     """The sites in an outage."""
-    apart: frozenset[int] = frozenset()
-    """The sites on one side of a partition."""
+    partitions: frozenset[frozenset[int]] = frozenset()
+    """The sites on one side of each partition."""
     cuts: frozenset[tuple[int, int]] = frozenset()
     """The links that are cut, each with the lower site first."""
     disturbed: Mapping[ImpairmentTarget, Disturbance] = field(default_factory=dict)
@@ -88,7 +90,7 @@ class LinkFaults:
         ):
             return True
         is_cut = (min(sender, receiver), max(sender, receiver)) in self.cuts
-        return is_cut or (sender in self.apart) != (receiver in self.apart)
+        return is_cut or any((sender in each) != (receiver in each) for each in self.partitions)
 
     def disturbance_of(self, sender: int, receiver: int) -> Disturbance:
         """Return the impairment of one direction of a link."""
@@ -113,9 +115,16 @@ class LinkFaults:
             case Mend():
                 return replace(self, cuts=self.cuts - {(min(sites), max(sites))})
             case Partition():
-                return replace(self, apart=sites)
+                return replace(self, partitions=self.partitions | {sites})
+            case HealPartition():
+                return replace(self, partitions=self.partitions - {sites})
             case Heal():
                 return LinkFaults(self.absent, self.killed, disturbed=self.disturbed)
+        return self._after_impairment(action, index_of)
+
+    def _after_impairment(self, action: Action, index_of: Callable[[str], int]) -> LinkFaults:
+        """Do what `after` does, for the actions that begin or end a disturbance."""
+        match action:
             case Disturb():
                 delay_ns = parse_duration(action.delay)
                 new = Disturbance(action.loss, delay_ns, action.rate, action.rate_bps or inf)
@@ -142,7 +151,7 @@ def faults_over_time(
     planned = topology.plan.names if topology.plan else ()
     faults = LinkFaults(frozenset(map(index_of, set(planned) - set(topology.names))))
     history = {scenario.start: faults}
-    for step in schedule_of(scenario, topology, seed):
+    for step in effective_steps(schedule_of(scenario, topology, seed)):
         faults = history[step.at] = faults.after(step.action, index_of)
     return history
 

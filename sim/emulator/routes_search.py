@@ -183,9 +183,10 @@ class PlanSearch(PathSearch):
             plan = build_plan(sky, policy, span[0] - MINUTE // 2, span[0] + PLAN_NS, plan)
         if plan is self._plan and faults is self._faults:
             return
-        apart = list(faults.apart)
         down = list(faults.down)
-        is_cut = np.isin(plan.a, apart) != np.isin(plan.b, apart)
+        is_cut = np.zeros(len(plan.a), np.bool_)
+        for group in faults.partitions:
+            is_cut |= np.isin(plan.a, list(group)) != np.isin(plan.b, list(group))
         for a, b in faults.cuts:
             is_cut |= (plan.a == a) & (plan.b == b)
         works = ~(is_cut | np.isin(plan.a, down) | np.isin(plan.b, down))
@@ -306,16 +307,16 @@ class LatticeSearch(PathSearch):
         return self._lattice.positions(sites, at)
 
     def _path(self, pair: Pair, at: Instant, faults: LinkFaults) -> Path:
-        down = faults.down
-        apart = faults.apart
-        if not down.isdisjoint(pair) or (pair[0] in apart) != (pair[1] in apart):
+        own = {group for group in faults.partitions if pair[0] in group}
+        down = faults.down.union(*(faults.partitions - own))
+        if not down.isdisjoint(pair) or any(pair[1] not in group for group in own):
             return ()
-        if pair[0] in apart:
+        if own:
             alive = np.zeros(self._lattice.n_sites, np.bool_)
-            alive[list(apart)] = True
+            alive[list(frozenset.intersection(*own))] = True
             avoid = Avoid(down, faults.cuts, np.packbits(alive, bitorder="little"))
         else:
-            avoid = Avoid(down | apart, faults.cuts)
+            avoid = Avoid(down, faults.cuts)
         return self._finder.find(*pair, at, avoid, lookahead_ns=0).sites
 
 

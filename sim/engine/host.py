@@ -197,6 +197,10 @@ class Host:
     """The offset of the host's clock according to `[truth]`, to which a `skew` fault adds."""
     backlog: EventBacklog | None = None
     """The events queued while the node is paused, slow or starting; otherwise None."""
+    is_paused: bool = False
+    """Whether a `pause` fault holds the node's events, even after its first commit."""
+    lag_ns: Duration = 0
+    """The delay of every event under a `slow` fault, which also applies after a restart."""
     speed_factor: float = 1.0
     """The factor by which a `slow` fault multiplies the host's computing speed."""
     is_black_hole: bool = False
@@ -265,6 +269,7 @@ class Host:
         self.links.clear()
         self.runs.clear()
         self.backlog = None
+        self.is_paused = False
         self.stepped_ns = 0
         self.blobs.crash()
         self.wake_at = self.deadline = None

@@ -405,20 +405,24 @@ class Partitions:
     """
 
     def __init__(self) -> None:
-        self._apart: frozenset[int] = frozenset()
-        self._one_way = False
+        self._groups: set[tuple[frozenset[int], bool]] = set()
+        """The hosts on one side of each partition, and whether it blocks only what they send."""
         self._out: frozenset[int] = frozenset()
         self._cuts: dict[tuple[int, int], None] = {}
         self.any = False
         """Whether any partition, outage or cut is in force."""
 
     def isolate_group(self, ends: frozenset[int], *, one_way: bool = False) -> None:
-        """Block traffic between a group of hosts and all others, replacing any previous group.
+        """Block traffic between a group of hosts and all others, besides any other partition.
 
         With `one_way`, only frames that leave the group are blocked.
         """
-        self._apart = ends
-        self._one_way = one_way
+        self._groups.add((ends, one_way))
+        self._update()
+
+    def rejoin_group(self, ends: frozenset[int], *, one_way: bool = False) -> None:
+        """End the partition that `isolate_group` has made with the same arguments."""
+        self._groups.discard((ends, one_way))
         self._update()
 
     def isolate_each(self, ends: frozenset[int]) -> None:
@@ -440,24 +444,26 @@ class Partitions:
         self._update()
 
     def clear(self) -> None:
-        self._apart = self._out = frozenset()
+        self._groups.clear()
+        self._out = frozenset()
         self._cuts.clear()
         self._update()
 
     def is_open(self, source: int, to: int) -> bool:
         """Return whether frames can pass from host `source` to host `to`."""
-        inside = source in self._apart
-        outside = to in self._apart
-        parted = inside != outside and (inside or not self._one_way)
+        for group, one_way in self._groups:
+            inside = source in group
+            if inside != (to in group) and (inside or not one_way):
+                return False
         out = source in self._out or to in self._out
-        return not parted and not out and (source, to) not in self._cuts
+        return not out and (source, to) not in self._cuts
 
     def is_connected(self, a: int, b: int) -> bool:
         """Return whether frames can pass in both directions, which a link requires."""
         return self.is_open(a, b) and self.is_open(b, a)
 
     def _update(self) -> None:
-        self.any = bool(self._apart or self._out or self._cuts)
+        self.any = bool(self._groups or self._out or self._cuts)
 
 
 class FrameDelivery(NamedTuple):

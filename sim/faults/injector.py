@@ -126,7 +126,8 @@ class FaultInjector:
     def _slow(self, action: Slow) -> None:
         for host in self._hosts(action.nodes):
             host.speed_factor = action.speed
-            self._simulator.hold_events(host, EventBacklog(parse_duration(action.lag)))
+            host.lag_ns = parse_duration(action.lag)
+            self._simulator.hold_events(host, EventBacklog(host.lag_ns))
 
     def _share_cpu(self, action: ShareCpu) -> None:
         processor = SharedProcessor(self._simulator, parse_duration(action.cost))
@@ -134,12 +135,16 @@ class FaultInjector:
             processor.attach(host)
 
     def _pause(self, host: Host) -> None:
-        self._simulator.hold_events(host, EventBacklog())
+        if host.backlog is None or not host.backlog.is_paused:
+            self._simulator.hold_events(host, EventBacklog())
         if host.backlog is not None:
+            host.is_paused = True
             self._links.host_paused(host)
 
     def _resume(self, host: Host) -> None:
         host.speed_factor = 1.0
+        host.lag_ns = 0
+        host.is_paused = False
         self._simulator.release_events(host)
 
     def _skew(self, host: Host, action: Skew) -> None:
@@ -161,11 +166,8 @@ class FaultInjector:
         clock = simulator.set_clock(host, host.clock_error_ns + parse_offset(action.by))
         self._judge_clocks(host, clock)
         if was_running:
-            simulator.call_after(parse_duration(action.down), self._boot, host, host.incarnation)
-
-    def _boot(self, host: Host, incarnation: int) -> None:
-        if host.incarnation == incarnation:
-            self._simulator.start(host.name)
+            down_ns = parse_duration(action.down)
+            simulator.call_after(down_ns, simulator.restart_stopped, host, host.incarnation)
 
     def _judge_clocks(self, host: Host, clock: SkewedClock) -> None:
         """Waive what needs tolerable clocks, if a clock that was just set leaves the tolerance.

@@ -50,6 +50,7 @@ class Outages:
         pair = {tuple(sorted(event.nodes))}
         started = nodes - self.destroyed
         healed = Outages(self.down, asleep=self.asleep, destroyed=self.destroyed)
+        others = tuple(group for group in self.partitions if group != nodes)
         return {
             "kill": replace(self, down=self.down | nodes),
             "destroy": replace(self, down=self.down | nodes, destroyed=self.destroyed | nodes),
@@ -62,7 +63,7 @@ class Outages:
             "cut": replace(self, cuts=self.cuts | pair),
             "mend": replace(self, cuts=self.cuts - pair),
             "partition": replace(self, partitions=(*self.partitions, nodes)),
-            "heal": healed,
+            "heal": replace(self, partitions=others) if nodes else healed,
             "recover": replace(healed, down=self.asleep | self.destroyed),
         }.get(event.what, self)
 

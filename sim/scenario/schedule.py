@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import get_args
 
 import msgspec
 import numpy as np
@@ -26,6 +25,7 @@ from sim.scenario.actions import (
     Outage,
     Ping,
     Post,
+    Reboot,
     Recover,
     RegionalAction,
     Restart,
@@ -56,6 +56,8 @@ class ScheduledAction:
 
     at: Instant
     action: Action
+    ends: Action | None = None
+    """The fault whose duration is over, if the action is to end only that very object."""
 
 
 def schedule_of(
@@ -198,8 +200,17 @@ def _with_warning_and_end(
         action = msgspec.structs.replace(action, warning="")
     steps.append(ScheduledAction(at, action))
     is_of_holder = isinstance(action, Kill) and action.nodes == HOLDER
-    if isinstance(action, get_args(TemporaryAction)) and action.lasting and not is_of_holder:
-        steps.append(ScheduledAction(at + parse_duration(action.lasting), action.undo()))
+    return steps if is_of_holder else steps + ends_of(action, at)
+
+
+def ends_of(action: Action, at: Instant) -> list[ScheduledAction]:
+    """Return the steps that end a fault which begins at `at`: after `for`, and after `down`."""
+    steps = []
+    if isinstance(action, Reboot):
+        boot = Restart(nodes=action.nodes)
+        steps.append(ScheduledAction(at + parse_duration(action.down), boot, action))
+    if isinstance(action, TemporaryAction) and action.lasting:
+        steps.append(ScheduledAction(at + parse_duration(action.lasting), action.undo(), action))
     return steps
 
 

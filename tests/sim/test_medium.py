@@ -92,5 +92,5 @@ def test_a_partition_parts_only_what_it_names():
     assert medium.transmit(link, 0, 10, START) == "cut"
     assert medium.channel_between(0, 1, START) is None
     assert medium.channel_between(1, 2, START) is not None
-    medium.partitions.isolate_group(frozenset())
+    medium.partitions.rejoin_group(frozenset((1, 2)))
     assert isinstance(medium.transmit(link, 0, 10, START), Transmission)

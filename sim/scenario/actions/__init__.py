@@ -244,6 +244,9 @@ TemporaryAction: TypeAlias = (
 )
 """The faults that accept `for`. Each is ended by the action that its `undo` method returns."""
 
+CrashAction: TypeAlias = Kill | Wipe | Rollback | RestoreBackup
+"""The faults that keep their nodes down until a `restart`."""
+
 FaultAction: TypeAlias = TemporaryAction | Destroy | Revoke | FailCommit | FlipBit | Tell
 """All actions that inject a fault. A scenario may not have one at or after `liveness.at`."""
 

@@ -69,6 +69,15 @@ class Heal(TimedAction, frozen=True, kw_only=True, tag="heal"):
     """An action that ends every partition, outage and cut."""
 
 
+class HealPartition(Heal, frozen=True, kw_only=True, tag="heal"):
+    """The end of one partition while other faults of links go on. Scenarios express it by `for`."""
+
+    nodes: tuple[str, ...]
+    """The names of the nodes that the partition has selected."""
+    one_way: bool = False
+    """Whether the partition drops only the frames that these nodes send."""
+
+
 class Outage(TemporaryNodeAction, frozen=True, kw_only=True, tag="outage"):
     """A fault that isolates each selected node from all other nodes.
 

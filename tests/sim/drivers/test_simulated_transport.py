@@ -98,7 +98,7 @@ async def test_a_cut_stalls_a_stream_and_a_mend_lets_it_go_on_whole(
     await here.write(b"three")
     await trio.sleep(2)
     assert bench.text == b"one"
-    bench.medium.partitions.isolate_group(frozenset())
+    bench.medium.partitions.rejoin_group(frozenset({1}))
     await trio.sleep(1)
     assert bench.text == b"onetwothree"
     await trio.sleep(10)  # the timeout started by the partition passes without effect
