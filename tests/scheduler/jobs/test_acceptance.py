@@ -11,7 +11,7 @@ from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS
 from meshd.scheduler.jobs.guardian.replicator import MESSAGE_LIFETIME_NS
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JOB_ROW, JobStatus
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, LEARNER_NS
 from protocols.guard import RequestVote
 from protocols.jobspec import ShardSpec
@@ -52,6 +52,22 @@ def test_a_job_is_durable_with_a_majority_of_the_guardians_that_it_should_have(
     world.run_for(SECOND)
     assert durability(world, job) == Durability(disks, wanted)
     assert durability(world, job).is_safe == is_safe
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("commit_ns", "jump_ns"), [(80 * MILLISECOND, MINUTE), (3 * SECOND, 0)])
+def test_no_timer_lets_an_acceptance_overtake_the_commit_of_its_job(commit_ns, jump_ns):
+    world = full_mesh()
+    seed_guardians(world)
+    told = answers(world)
+    world._commit_ns = commit_ns
+    job = submit(world, "a", "x", spec_of(world, "b"))
+    world.run_for(MILLISECOND)
+    world.set_clock(world.host("a"), jump_ns)
+    world.run_for(commit_ns // 2)
+    assert not told and JOB_ROW.prefix + job not in world.host("a").rows
+    world.run_for(3 * commit_ns)
+    assert told == [("a", "accepted", "")]
 
 
 def job_that_c_has_missed(world, strict_s=0):

@@ -43,6 +43,7 @@ from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
+    JOB_KEY,
     JobEnd,
     LedJob,
     RecordCheck,
@@ -61,7 +62,7 @@ from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
-from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
+from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
@@ -605,7 +606,7 @@ class JobReplicator:
         if not raft.has_blobs and replica.has_all_blobs:
             effects += self._effects(name, raft.on_blobs_ready(), now)
         if replica.leads:
-            self._report_ready(name, replica, now)
+            effects += self._report_ready(name, replica, now)
         self._report_changes(name, replica)
         if name in self.live:
             self._leading.review(raft, now)
@@ -653,20 +654,28 @@ class JobReplicator:
         lifetime_ns = gap_ns + PASS_TOLERANCE_NS + offer.lifetime_ns
         return replace(offer, lifetime_ns=lifetime_ns) if gap_ns else offer
 
-    def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
+    def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
         """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.
 
         A job that ends before that is also reported, so that it is always accepted before it ends.
+
+        A prompt reply proves that the job is on this node's disk, since the first append follows
+        that commit. A timeout or a retransmission can overtake it if the disk stalls or the clock
+        jumps. A late report therefore waits for a rewritten row, which acts as a write barrier.
         """
         if replica.accept_by is None:
-            return
+            return []
         raft = replica.raft
         is_complete = len(raft.hard_state.members) >= replica.membership.wanted
         is_ready = is_complete and raft.is_membership_committed and not raft.hard_state.absent
         is_ready = is_ready and (not replica.is_seeded or raft.do_all_have_blobs)
-        if is_ready or raft.is_job_ended or now >= replica.accept_by:
-            replica.accept_by = None
-            self._events.append(ReplicationReady(name))
+        if not (is_ready or raft.is_job_ended or now >= replica.accept_by):
+            return []
+        is_late = now >= replica.accept_by - self._pace.stretch(ACCEPT_NS - RETRY_NS)
+        replica.accept_by = None
+        self._events.append(ReplicationReady(name))
+        key = f"{JOB_KEY}0"
+        return [Persist(f"{GUARD_ROW.prefix}{name}/{key}", raft.rows[key])] if is_late else []
 
     def _report_changes(self, name: JobId, replica: ReplicatedJob) -> None:
         """Queue events for the coordinator about leadership changes and newly committed rows."""
