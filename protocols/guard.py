@@ -102,7 +102,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
-    optional_items = 4
+    optional_items = 5
 
     job: Job_
     term: Term
@@ -128,6 +128,8 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """The `Traffic` that brought the job's blobs to the follower, or None if it is unmeasured."""
     applicant: Incarnation | None = None
     """The incarnation that the leader must admit before this follower counts, or None."""
+    copying: bool | None = None
+    """True if the follower is a learner whose copy of the blobs is making progress, else None."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):

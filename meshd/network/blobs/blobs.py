@@ -125,6 +125,26 @@ class Blobs:
         fetch = self._fetches.get(cid)
         return None if fetch is None else self._progress(fetch)
 
+    def advanced_at(self, cid: Cid) -> Instant | None:
+        """Return when a blob's fetch or the queue ahead of it last advanced, or None if never.
+
+        A fetch whose pieces never reach the disk does not advance, however often it is retried.
+        Neither does one that waits behind a higher priority, which may starve it.
+        """
+        fetch = self._fetches.get(cid)
+        if fetch is None:
+            return None
+        fetches = [fetch]
+        if cid not in self._running:
+            ahead = self._sources[fetch.source].running.values()
+            fetches += [each for each in ahead if each.priority <= fetch.priority]
+        times = (
+            each.advanced_at
+            for each in fetches
+            if each.received_bytes > each.resumed or each.choice.upstream_progress is not None
+        )
+        return max(times, default=None)
+
     def _progress(self, fetch: BlobFetch) -> FetchProgress:
         source = self._sources.get(fetch.source)
         resumes_at = source.window.begin if source is not None and source.is_in_gap else None

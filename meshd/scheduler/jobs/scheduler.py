@@ -211,7 +211,9 @@ class Scheduler:
         self.gaps = self.loads.gaps
         self.holds = context.holds
         self.damage = Damage(me, blobs.repairs)
-        self.replicator = JobReplicator(context, self.loads, self._coordinated, rng)
+        self.replicator = JobReplicator(
+            context, self.loads, self._coordinated, rng, blobs.advanced_at
+        )
         self.coordinator = JobCoordinator(
             context,
             loads=self.loads,

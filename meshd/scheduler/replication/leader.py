@@ -66,6 +66,8 @@ class FollowerProgress:
     """The newest version that the follower knows to be committed."""
     has_blobs: bool = False
     """Whether the follower has reported that it stores all of the job's files."""
+    is_copying: bool = False
+    """Whether the follower's latest reply said that its copy of those files is making progress."""
     is_provisional: bool = False
     """Whether the follower's latest reply asked for admission, so that it counts in no quorum."""
     applicant: Incarnation | None = None
@@ -121,6 +123,7 @@ class LeaderState:
         progress.matched = StateVersion(reply.held_term, reply.held_version)
         progress.settled = reply.settled
         progress.has_blobs = reply.whole
+        progress.is_copying = bool(reply.copying)
         progress.heard_at = now
         progress.unanswered = 0
         if reply.behind:

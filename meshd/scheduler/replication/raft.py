@@ -68,7 +68,7 @@ Staggered timeouts make split votes rare, as randomised timeouts do in standard 
 """
 
 CATCH_UP_NS = MINUTE
-"""Time that a learner is given to fetch the job's blobs before the leader invites another node."""
+"""Time that a learner is given to fetch the job's blobs, after which it must report progress."""
 
 LEARNER_NS = 30 * SECOND
 """Time after its election timeout at which a learner that hears from no leader deletes the job."""
@@ -214,11 +214,11 @@ class RaftNode:
         return tuple(node for node in ready if is_alone or not self.followers[node].is_provisional)
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Return the responsive learners that have caught up or are within `catch_up_ns`."""
+        """Return the responsive learners that have caught up, advance or are within `catch_up_ns`."""
         return tuple(
             node
             for node in self._responsive_learners(now)
-            if self.followers[node].has_blobs
+            if (self.followers[node].has_blobs or self.followers[node].is_copying)
             or now - self.followers[node].since <= self.pace.stretch(self.catch_up_ns)
         )
 

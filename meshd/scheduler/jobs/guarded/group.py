@@ -22,6 +22,7 @@ from meshd.scheduler.jobs.guarded.record import (
     read_state,
 )
 from meshd.scheduler.jobs.timing import FETCH_NS, earliest
+from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
 from meshd.scheduler.replication.register import REGISTER_KEY
@@ -53,6 +54,7 @@ class ServiceGroup:
     proposed_blobs: deque[Cid] = field(default_factory=lambda: deque(maxlen=STATES_KEPT))
     fetching: dict[Cid, NodeId] = field(default_factory=dict)
     """The blobs that have been requested, each with the node that was asked first."""
+    copy: CopyProgress = field(default_factory=CopyProgress)
     fetch_at: Instant | None = None
     """Time before which no failed fetch is retried, or None."""
     quiet_at: Instant | None = None

@@ -41,7 +41,7 @@ from meshd.scheduler.replication.reconfiguration import GONE_NS
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, hard_states
 from protocols.errors import ProtocolError
-from protocols.guard import AppendRows, RaftMessage
+from protocols.guard import AppendReply, AppendRows, RaftMessage
 from protocols.jobspec import PlacementSpec
 from protocols.packet_labels import PacketLabel
 from protocols.types import Cid, Instant, JobId, NodeId
@@ -181,6 +181,8 @@ class ServiceGroups:
             group.fetching.pop(cid, None)
             if has_failed:
                 group.fetch_at = now + self._context.pace.stretch(FETCH_AGAIN_NS)
+            elif group.pointer and cid in self._context.pins and cid in group.definition.spec.cids:
+                group.copy.advanced_at = now
             output = RaftOutput()
             if deferred := group.raft.register.end_fetch(cid):
                 output = group.raft.on_message(deferred.source, deferred.append, now)
@@ -227,10 +229,23 @@ class ServiceGroups:
             effects += [*group.read_rows(), *self._search(group, now)]
         self._context.holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
         effects += [Persist(row_key(group.id, key), value) for key, value in output.rows.items()]
-        effects += [self._messenger.send(node, message, now) for node, message in output.messages]
+        effects += [self._send(group, node, message, now) for node, message in output.messages]
         if group.pointer is not None:
             effects += self._on_step(group, now)
         return effects + group.fetch()
+
+    def _send(
+        self, group: ServiceGroup, node: NodeId, message: RaftMessage, now: Instant
+    ) -> Effect:
+        """Send a message, and add a learner's progress if it is a reply.
+
+        New states keep arriving, so they count as progress only if no other blob is missing.
+        """
+        if isinstance(message, AppendReply):
+            cids = group.missing_blobs or group.fetching
+            advances = map(self._scheduler.replicator.fetch_advanced_at, cids)
+            message = group.copy.report(group.raft, message, advances, now)
+        return self._messenger.send(node, message, now)
 
     def _search(self, group: ServiceGroup, now: Instant) -> list[Effect]:
         """Look up satellites for a group that is short, since a station may know only relays."""

@@ -17,6 +17,7 @@ from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import PUSHED_MAX
+from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
@@ -76,6 +77,7 @@ class ReplicatedJob:
 
     copy_ns: Duration = 0
     """Time that this node, as the first leader, adds to a learner's time to catch up."""
+    copy: CopyProgress = field(default_factory=CopyProgress)
     keeps_blobs: bool = False
     """Whether this replica has started to fetch and hold the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)

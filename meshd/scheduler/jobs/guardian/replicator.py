@@ -62,6 +62,7 @@ from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
+from meshd.scheduler.replication.copy_progress import FetchAdvancedAt
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
@@ -156,7 +157,9 @@ class JobReplicator:
         loads: LoadTable,
         coordinated: Callable[[JobId], LedJob | None],
         rng: Random,
+        fetch_advanced_at: FetchAdvancedAt,
     ) -> None:
+        self.fetch_advanced_at = fetch_advanced_at
         self._blob_traffic = context.blob_traffic
         self._holds = context.holds
         self._coordinated = coordinated
@@ -490,6 +493,7 @@ class JobReplicator:
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for name, replica in self._table.end_fetch(cid, is_stored=True):
+            replica.copy.advanced_at = now
             if not replica.leads and self._router.geometry.names:
                 traffic = (replica.traffic.get(self._me), self._blob_traffic.take([cid]))
                 replica.traffic[self._me] = total_traffic(traffic)
@@ -626,7 +630,7 @@ class JobReplicator:
         return rows + [self._send(node, message, now) for node, message in messages]
 
     def _identified(self, node: NodeId, message: RaftMessage, now: Instant) -> RaftMessage:
-        """Add the job's deadline, incarnations and sessions to a message, if `node` uses them."""
+        """Add the deadline, incarnations, sessions and progress, if `node` uses them."""
         if not self._supports(node, abilities.JOB_IDENTITIES):
             return message
         replica = self.replicas[message.job]
@@ -636,6 +640,8 @@ class JobReplicator:
             case AppendRows() if message.job in self.live:
                 return self._leading.offer(raft, node, message, now)
             case AppendReply():
+                advances = map(self.fetch_advanced_at, replica.fetching)
+                message = replica.copy.report(raft, message, advances, now)
                 own = replica.traffic.get(self._me)
                 sizes = own and (own.up_bytes, own.down_bytes, own.laser_bytes)
                 incarnation = self._incarnation
