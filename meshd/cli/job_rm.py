@@ -97,7 +97,7 @@ def _describe(answer: dict[str, Any]) -> str:
         text += f"; not yet confirmed by {', '.join(answer['pending'])}"
     if answer.get("record_may_remain"):
         text += (
-            "; its guardians may still have the job, because they replaced this node: "
+            "; its guardians may still have the job, because this node was replaced or restored: "
             "remove it on the node that took it over too"
         )
     return text

@@ -11,10 +11,11 @@ from msgspec.structs import replace
 from meshd.core import JobCancelled, JobRetried
 from meshd.core.job_requests import JobDeletion
 from meshd.scheduler.jobs import recovery
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
-from meshd.scheduler.jobs.recovery_state import SOURCES_MAX
+from meshd.scheduler.jobs.recovery_state import HOLDERS_ROW, SOURCES_MAX
 from meshd.scheduler.jobs.replicated_rows import end_row
-from meshd.scheduler.jobs.states import JobStatus, encode_job_row
+from meshd.scheduler.jobs.states import JOB_ROW, JobStatus, encode_job_row
 from protocols.features import NODE_FEATURES, V6
 from protocols.guard import Row
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -289,3 +290,48 @@ def test_a_removal_just_after_a_restore_waits_for_the_answers(status):
 def test_a_forced_removal_needs_no_answers():
     world, _ = waiting()
     assert len(remove(world, force=True).jobs) == 1
+
+
+def holders(world):
+    """Return the names of the nodes that have any row of the job's record or of its recovery."""
+    prefixes = tuple(kind.prefix + JOB for kind in (JOB_ROW, GUARD_ROW, HOLDERS_ROW))
+    hosts = world.hosts.values()
+    return [host.name for host in hosts if any(key.startswith(prefixes) for key in host.rows)]
+
+
+def completed_after_backup(*, names_guardians):
+    """Return a world with a completed job, and a backup of its home from while it ran."""
+    world = full_mesh("abc")
+    if not names_guardians:
+        world.partition("a")
+    backup = begin(world, sink="a", estimate_s=20.0)
+    world.heal()
+    world.run_for(40 * SECOND)
+    assert shown(world) == (JOB, "completed") and holders(world) == ["a", "b", "c"]
+    return world, backup
+
+
+@pytest.mark.parametrize("names_guardians", [True, False])
+def test_a_removal_reaches_the_guardians_of_a_recovered_job_after_a_restart(names_guardians):
+    world, backup = completed_after_backup(names_guardians=names_guardians)
+    restore(world, backup)
+    world.run_for(8 * SECOND)
+    world.kill("a")
+    world.restart("a")
+    assert not remove(world).jobs[0].record_may_remain
+    assert holders(world) == []
+
+
+def test_a_forced_removal_reaches_the_guardians_of_the_backup_when_they_return():
+    world, backup = completed_after_backup(names_guardians=True)
+    restore_alone(world, backup)
+    assert len(remove(world, force=True).jobs[0].pending) == 2
+    world.heal()
+    world.run_for(MINUTE)
+    assert holders(world) == []
+
+
+def test_a_removal_says_that_it_may_have_missed_guardians_from_after_the_backup():
+    world, backup = completed_after_backup(names_guardians=False)
+    restore_alone(world, backup)
+    assert remove(world).jobs[0].record_may_remain is True

@@ -145,7 +145,8 @@ def _forget(context: RequestContext, job: JobId, folder: str = "") -> Procedure[
     rows = context.node.scheduler.removals.results(job)
     sizes = {cid: context.node.blobs.pins.sizes.get(cid, 0) for row in rows for cid in row.cids}
     deleted = DeletedJob(job, _name(context, job), len(rows), sum(sizes.values()))
-    if any(map(context.node.scheduler.has_departed, attempt_ids(job))):
+    has_departed = any(map(context.node.scheduler.has_departed, attempt_ids(job)))
+    if has_departed or context.node.recovery.may_have_unknown_guardians(job):
         deleted = replace(deleted, record_may_remain=True)
     yield JobForgotten(
         job, everywhere=True, user=context.caller.user, outputs=bool(folder) or UNSET

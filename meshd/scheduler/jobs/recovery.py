@@ -42,7 +42,7 @@ from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.identity import is_void
 from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
-from meshd.scheduler.jobs.recovery_state import Inquiry, RecoveryState
+from meshd.scheduler.jobs.recovery_state import HOLDERS_ROW, Inquiry, RecoveryState
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.restored_rows import RESTORED_ROW, as_unknown
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -131,6 +131,17 @@ class JobRecovery:
             nodes.update(inquiry.sources)
         return sorted(nodes.difference(self._router.directory.lacking(abilities.JOB_RECOVERY)))
 
+    def may_have_unknown_guardians(self, job: JobId) -> bool:
+        """Return whether a restore may have hidden guardians of a job from its removal here."""
+        if self.restored_at is None:
+            return False
+        view = self._scheduler.latest_attempt(job)
+        if view is None:  # It may have been submitted after the backup.
+            return bool(self._scheduler.sink.rows_of(job, {self._me}))
+        if not view.row.is_restored or view.row.spec.guardians == 1:
+            return False
+        return not self._answered or any(map(self._batch, self._answered))
+
     def next_deadline(self) -> Instant | None:
         if not self._inquiries:
             return None
@@ -144,7 +155,7 @@ class JobRecovery:
             case PayloadArrived() if event.port == RECOVERY_PORT:
                 return persist_first(self._on_payload(event, now))
             case Started(rows=rows):
-                return self._restore(rows, now)
+                return [*self._restore_holders(rows), *self._restore(rows, now)]
             case _ if not self._inquiries:
                 pass
             case PayloadArrived() if event.port == GUARD_PORT:
@@ -159,6 +170,16 @@ class JobRecovery:
             case TimerFired():
                 return persist_first(self._wake(now))
         return []
+
+    def _restore_holders(self, rows: tuple[tuple[str, bytes], ...]) -> list[Effect]:
+        """Load the holders of restored jobs, and forget those of jobs that have been evicted."""
+        effects: list[Effect] = []
+        for name, nodes in HOLDERS_ROW.read(rows):
+            job = JobId(name)
+            self._state.holders[job] = nodes
+            if not (self._scheduler.archive.lacks([job]) or self._scheduler.latest_attempt(job)):
+                effects += self._state.forget_holders(job)
+        return effects
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         for key, value in rows:
@@ -176,6 +197,7 @@ class JobRecovery:
         self._search({*named, *self._router.directory.members}, now)
         effects: list[Effect] = []
         for job in self._sought:
+            effects += self._state.add_holders(job, self._inquiries[job].sources)
             self.polls.add(job, now + INQUIRY_BACKOFF.first_ns)
             if self._awaited(self._inquiries[job]):  # Its files must be pinned at once.
                 effects += self._review(self._inquiries[job], now)
@@ -262,6 +284,9 @@ class JobRecovery:
         self.questions.reset_backoff(source)
         effects = self._ask(source, now)
         for found in answer.found:
+            view = self._scheduler.latest_attempt(found.job) if found.job in answer.jobs else None
+            if view and found.ends_at and self._may_guard(source, view.row):
+                effects += self._state.add_holders(found.job, [source])
             if inquiry := self._inquiries.get(found.job):
                 effects += self._on_attempt(inquiry, source, found, now)
         return effects
@@ -330,7 +355,15 @@ class JobRecovery:
             return []
         if not self._may_guard(source, self._store.jobs[page.job].row):
             return []
-        inquiry.add_sources(node for node in (*page.guardians, source) if node != self._me)
+        guardians = [node for node in (*page.guardians, source) if node != self._me]
+        inquiry.add_sources(guardians)
+        effects = self._state.add_holders(inquiry.job, guardians)
+        return [*effects, *self._read_page(inquiry, source, page, now)]
+
+    def _read_page(
+        self, inquiry: Inquiry, source: NodeId, page: RecordPage, now: Instant
+    ) -> list[Effect]:
+        """Note that a job is led elsewhere, or collect the next page of its ended record."""
         is_next = page.state == "ended" and page.first == inquiry.row_count
         if is_next or page.state == "led":
             self.polls.add(inquiry.job, now + self._router.pace.stretch(INQUIRY_BACKOFF.first_ns))

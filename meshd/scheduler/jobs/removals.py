@@ -23,12 +23,13 @@ from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.scheduler.jobs.attempts import attempt_ids, output_folder
+from meshd.scheduler.jobs.attempts import attempt_ids, first_id, output_folder
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.removal_log import RemovalLog, RemovedAttempt
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
@@ -104,6 +105,7 @@ class JobRemovals:
         replicator: JobReplicator,
         sink: Sink,
         ownership: Ownership,
+        recovery: RecoveryState,
     ) -> None:
         me = self._me = context.me
         router = self._router = context.router
@@ -111,6 +113,7 @@ class JobRemovals:
         self._replicator = replicator
         self._sink = sink
         self._ownership = ownership
+        self._recovery = recovery
         self.log = RemovalLog()
         self.outputs: RemovableOutputs | None = None
         self._courier = Courier(me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router)
@@ -361,8 +364,10 @@ class JobRemovals:
         return any(source in (view.row.home, *self._guardians(view)) for view in views)
 
     def _guardians(self, view: JobView) -> tuple[NodeId, ...]:
+        """Return an attempt's other guardians, and the job's holders that a restore has found."""
         replica = self._replicator.replicas.get(view.job)
-        return replica.raft.others if replica else ()
+        members = replica.raft.others if replica else ()
+        return (*members, *self._recovery.holders.get(first_id(view), ()))
 
     def _tell_others(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
         nodes: set[NodeId | None] = set()
@@ -389,7 +394,7 @@ class JobRemovals:
 
     def _delete(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
         results = self._forget_results(job, self._homes(job, views), now)
-        effects: list[Effect] = []
+        effects = self._recovery.forget_holders(job)
         for view in views:
             self._remember(view.job, view.row.home, view.row.deadline, now)
             self._keep_publisher(view)

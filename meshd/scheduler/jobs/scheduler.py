@@ -250,7 +250,7 @@ class Scheduler:
             self.archive.on_results_expired,
         )
         self.removals = JobRemovals(
-            context, self.coordinator, self.replicator, self.sink, self.ownership
+            context, self.coordinator, self.replicator, self.sink, self.ownership, self.recovery
         )
         self._makers: dict[JobId, list[NodeId | None]] = {}
         """A cache until the next event, because a start may find all results of a job gone."""

@@ -421,8 +421,9 @@ class RemovedJob(msgspec.Struct):
     outputs_kept_by: list[str] = []
     """Names of other operators' nodes, whose copies of the outputs only they can remove."""
     record_may_remain: bool = False
-    """Whether this node accepted the job but was replaced as a guardian. It cannot tell the
-    current guardians, so remove the job on the node that took it over too.
+    """Whether this node accepted the job, but was replaced as a guardian or restored from a
+    backup, and may not know the current guardians. Remove the job on the node that took it over
+    too.
     """
 
 
