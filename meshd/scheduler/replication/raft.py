@@ -214,7 +214,7 @@ class RaftNode:
         return tuple(node for node in ready if is_alone or not self.followers[node].is_provisional)
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Return the responsive learners that have caught up, advance or are within `catch_up_ns`."""
+        """Return the responsive learners that are caught up, copying or within `catch_up_ns`."""
         return tuple(
             node
             for node in self._responsive_learners(now)
