@@ -42,7 +42,7 @@ class Waiver(StrEnum):
     RESTORED_JOB = "restored-job"
     """A step of a job is repeated, such as an offer or a delivery. The job must still complete,
     unless it was cancelled, or its coordinator was its only guardian in the backup and has deleted
-    its files since.
+    its files since. Its removal may miss the guardians that the backup does not name.
 
     The waiver applies only if a backup brought back an older state of that job, or of the service
     whose turn it is, which no node can detect.

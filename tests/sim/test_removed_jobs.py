@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.network.retries import RetryQueue
+from meshd.scheduler.jobs.recovery_state import RecoveryState
 from sim.fuzz import generator
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.scenario.actions import Remove
@@ -24,6 +25,12 @@ def test_the_invariant_finds_a_removal_that_waits_for_its_backoff(monkeypatch):
     assert (result.details, result.reached["a job was removed"]) == ("", 1)
     monkeypatch.setattr(RetryQueue, "on_event", lambda *_: None)
     assert stored.run().violated == "a removed job is deleted everywhere"
+
+
+def test_a_restore_before_a_removal_does_not_excuse_the_guardians(monkeypatch):
+    assert violation_in("removal-after-a-restore") == ""
+    monkeypatch.setattr(RecoveryState, "add_holders", lambda *_: [])
+    assert "a removed job is deleted everywhere" in violation_in("removal-after-a-restore")
 
 
 def test_a_restarted_home_repeats_a_removal_for_a_guardian_whose_disk_is_rolled_back():
