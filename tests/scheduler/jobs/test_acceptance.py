@@ -16,6 +16,7 @@ from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, LEARNER_NS
 from protocols.guard import RequestVote
 from protocols.jobspec import ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
+from sim.engine.disk_loss import raft_state_in
 from sim.engine.modelled_shards import expected_outputs
 from tests.scheduler.jobs.guarded_jobs import (
     answers,
@@ -68,6 +69,20 @@ def test_no_timer_lets_an_acceptance_overtake_the_commit_of_its_job(commit_ns, j
     assert not told and JOB_ROW.prefix + job not in world.host("a").rows
     world.run_for(3 * commit_ns)
     assert told == [("a", "accepted", "")]
+
+
+@pytest.mark.long
+def test_a_retransmission_does_not_count_disks_that_have_yet_to_commit_the_job():
+    world = full_mesh()
+    seed_guardians(world)
+    world._commit_ns = 3 * SECOND
+    job = submit(world, "a", "x", spec_of(world, "b"))
+    for _ in range(120):
+        world.run_for(100 * MILLISECOND)
+        stored = [raft_state_in(host.rows, job).held.version for host in world.hosts.values()]
+        assert stored[0] or not status_at(world, "b", job)
+        assert all(stored) or not durability(world, job).is_safe
+    assert durability(world, job).is_safe
 
 
 def job_that_c_has_missed(world, strict_s=0):

@@ -36,6 +36,7 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.replication.admission import is_forming
+from meshd.scheduler.replication.barriers import with_reply_barrier, with_timer_barrier
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS
 from meshd.scheduler.replication.register import REGISTER_KEY
@@ -159,7 +160,7 @@ class ServiceGroups:
             key, why = min(output.refused.items())
             reason = f"row {key!r} of service {group.id} cannot be read: {why}"
             effects.append(refusal(source, ProtocolError("bad-row", reason)))
-        return effects + self._after(group, output, now)
+        return effects + self._after(group, with_reply_barrier(group.raft, message, output), now)
 
     def _read(self, arrived: PayloadArrived) -> RaftMessage:
         message = protocols.GUARD.decode(arrived.payload)
@@ -196,7 +197,7 @@ class ServiceGroups:
                 continue
             if group.fetch_at is not None and group.fetch_at <= now:
                 group.fetch_at = None
-            effects += self._after(group, group.raft.wake(now), now)
+            effects += self._after(group, with_timer_barrier(group.raft, group.raft.wake(now)), now)
         return effects
 
     # --- one group ------------------------------------------------------------------------------

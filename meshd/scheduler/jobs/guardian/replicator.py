@@ -43,7 +43,6 @@ from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
-    JOB_KEY,
     JobEnd,
     LedJob,
     RecordCheck,
@@ -62,6 +61,7 @@ from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
+from meshd.scheduler.replication import barriers
 from meshd.scheduler.replication.copy_progress import FetchAdvancedAt
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
@@ -432,6 +432,7 @@ class JobReplicator:
             # This node was restored from a backup that is older than the job's group.
             self.end_search(name)
             self._events.append(LostLeadership(name))
+        output = barriers.with_reply_barrier(replica.raft, message, output)
         return [*effects, *self._after(name, replica, output, now)]
 
     def _is_invitation(self, message: RaftMessage, now: Instant) -> bool:
@@ -520,7 +521,8 @@ class JobReplicator:
             replica = self.live[name]
             if replica.fetch_at is not None and replica.fetch_at <= now:
                 effects += replica.fetch(self._me)
-            effects += self._after(name, replica, replica.raft.wake(now), now)
+            output = barriers.with_timer_barrier(replica.raft, replica.raft.wake(now))
+            effects += self._after(name, replica, output, now)
             if replica.lapses_at <= now and name in self.live:
                 effects += self._lapse(name, replica)
         return effects
@@ -666,8 +668,8 @@ class JobReplicator:
         A job that ends before that is also reported, so that it is always accepted before it ends.
 
         A prompt reply proves that the job is on this node's disk, since the first append follows
-        that commit. A timeout or a retransmission can overtake it if the disk stalls or the clock
-        jumps. A late report therefore waits for a rewritten row, which acts as a write barrier.
+        that commit. A timer can overtake it if the disk stalls or the clock jumps, so a late report
+        waits for a write barrier.
         """
         if replica.accept_by is None:
             return []
@@ -680,8 +682,7 @@ class JobReplicator:
         is_late = now >= replica.accept_by - self._pace.stretch(ACCEPT_NS - RETRY_NS)
         replica.accept_by = None
         self._events.append(ReplicationReady(name))
-        key = f"{JOB_KEY}0"
-        return [Persist(f"{GUARD_ROW.prefix}{name}/{key}", raft.rows[key])] if is_late else []
+        return self._effects(name, barriers.write_barrier(raft), now) if is_late else []
 
     def _report_changes(self, name: JobId, replica: ReplicatedJob) -> None:
         """Queue events for the coordinator about leadership changes and newly committed rows."""
