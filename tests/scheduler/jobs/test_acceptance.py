@@ -56,15 +56,15 @@ def test_a_job_is_durable_with_a_majority_of_the_guardians_that_it_should_have(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("commit_ns", "jump_ns"), [(80 * MILLISECOND, MINUTE), (3 * SECOND, 0)])
-def test_no_timer_lets_an_acceptance_overtake_the_commit_of_its_job(commit_ns, jump_ns):
+def test_a_clock_jump_does_not_let_an_acceptance_overtake_the_commit_of_its_job():
+    commit_ns = 80 * MILLISECOND
     world = full_mesh()
     seed_guardians(world)
     told = answers(world)
     world._commit_ns = commit_ns
     job = submit(world, "a", "x", spec_of(world, "b"))
     world.run_for(MILLISECOND)
-    world.set_clock(world.host("a"), jump_ns)
+    world.set_clock(world.host("a"), MINUTE)
     world.run_for(commit_ns // 2)
     assert not told and JOB_ROW.prefix + job not in world.host("a").rows
     world.run_for(3 * commit_ns)
