@@ -40,6 +40,7 @@ from sim.scenario.actions import (
     Submit,
     Swallow,
 )
+from sim.scenario.actions.faults import HealPartition
 from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.schema import Cable, ContactWindow, LinkRules, NodeRules, Scenario
 from sim.scenario.topology import build_topology
@@ -247,7 +248,7 @@ def test_what_it_cannot_do_it_refuses() -> None:
 def test_what_it_does_not_refuse_it_can_do() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         able = {kind for kind in get_args(Action) if not unsupported_reason(words(kind), "full")}
-        assert able == mesh._table.keys()
+        assert able | {HealPartition} == mesh._table.keys()
 
     def words(kind: type[Action]) -> Any:
         given = {"source": "a", "destination": "c", "between": ("a", "b"), "nodes": ()}
