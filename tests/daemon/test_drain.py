@@ -14,10 +14,11 @@ from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.daemon.api.schema import DrainAnswer
+from meshd.daemon.api.schema import DrainAnswer, RouteEnds
 from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
 from meshd.node.requests.job_admission import check_candidates
+from meshd.queries.query import RouteQuery
 from meshd.queries.scene.schema import SceneRequest
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
@@ -92,3 +93,11 @@ async def test_a_served_model_moves_off_a_drained_node_without_losing_a_frame(
     assert (last.before, last.after, last.why) == ("a", "b", "left")
     # The last node that can serve the model keeps it, and the drain says so.
     assert await b.api.shutdown.drain() == DrainAnswer(shards=0, packets=0, replicas=1)
+
+
+async def test_a_route_query_names_the_drained_relay(group: DaemonGroup) -> None:
+    station, a, _ = await star(group)
+    await station.api.shutdown.drain()
+    await until(lambda: bool(drained_at(a)))
+    with pytest.raises(MeshError, match=f"`meshd undrain` on {drained_at(a)[0]}"):
+        await a.api.routes.route(RouteEnds("a", "b"), RouteQuery())
