@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass
 
-from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, V7, WORKERS_2
+from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, V7, V8, WORKERS_2
 
 
 @dataclass(frozen=True, eq=False)
@@ -166,6 +166,12 @@ GUARDED_SERVICES = Ability(V7)
 
 CHILD_RECEIPTS = Ability(V7)
 """The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
+
+COPY_RETRIES = Ability(V8)
+"""A repeated `PublishOutputs` makes the node retry the holders that had no room for a copy.
+
+Any other node remembers their refusals for as long as it holds the run, so the shard runs again.
+"""
 
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""

@@ -68,8 +68,10 @@ def test_a_second_name_displaces_nothing_and_new_content_displaces_both():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("full", "code"), [("b", "files-full"), ("a", "no-second-holder")])
-def test_a_job_waits_for_room_with_backoff_until_its_deadline(monkeypatch, full, code):
+@pytest.mark.parametrize(
+    ("full", "code", "runs"), [("b", "files-full", 6), ("a", "no-second-holder", 1)]
+)
+def test_a_job_waits_for_room_with_backoff_until_its_deadline(monkeypatch, full, code, runs):
     monkeypatch.setattr(published, "PUBLISHED_MAX", 1)
     world = pair()
     publish(world, full, "earlier")
@@ -79,7 +81,7 @@ def test_a_job_waits_for_room_with_backoff_until_its_deadline(monkeypatch, full,
     assert world.job(hasty).row.code == "deadline"
     active = world.node("a").scheduler.coordinator.store.jobs[patient]
     assert active.lack_of_room == (world.host("b").id, code)
-    assert active.shards[0].epoch == 6  # The runs began 2, 4, 8, 16 and 32 s apart.
+    assert active.shards[0].epoch == runs  # The attempts were 2, 4, 8, 16 and 32 s apart.
     world.inject(world.host(full), FileRemoved("earlier"))
     world.run_for(MINUTE)
     assert world.job(patient).row.status is JobStatus.COMPLETED

@@ -382,10 +382,7 @@ class Publications(DeadlineReporter):
                     made.lost_sinks or None,
                 )
                 return [self._courier.send(made.second, request, now)]
-            if not made.refusals and (self._possible_holders() or self._is_cut_off(now)):
-                return self._await_holder(made, shard.scheduler, now)
-            refusal = no_second_holder(made.refusals.values())
-            return [self._refuse(made, shard.scheduler, refusal, now)]
+            return self._without_holder(made, shard.scheduler, now)
         if not made.is_published:
             made.is_published = True
             publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, (), made.lost_sinks)
@@ -430,16 +427,32 @@ class Publications(DeadlineReporter):
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
-    def _await_holder(self, made: _Made, leader: NodeId, now: Instant) -> list[Effect]:
+    def _without_holder(self, made: _Made, leader: NodeId, now: Instant) -> list[Effect]:
+        """Refuse a run for which no node in reach keeps a copy, or wait for the other nodes.
+
+        Refusals that may pass are forgotten, so the coordinator's next request retries them.
+        """
+        refusal = no_second_holder(made.refusals.values())
+        made.refusals = {node: each for node, each in made.refusals.items() if not each.may_pass}
+        if any(each.is_about_run for each in made.refusals.values()):
+            return [self._refuse(made, leader, no_second_holder(made.refusals.values()), now)]
+        awaited = [node for node in self._possible_holders() if node not in made.refusals]
+        if refusal.is_temporary or not (awaited or self._is_cut_off(now)):
+            return [self._refuse(made, leader, refusal, now)]
+        return self._await_holder(made, awaited, leader, now)
+
+    def _await_holder(
+        self, made: _Made, awaited: list[NodeId], leader: NodeId, now: Instant
+    ) -> list[Effect]:
         """Wait for a second holder to come within reach. The coordinator will ask again.
 
-        If all stay gone while other operators' nodes are there, hand the shard back for those.
+        If all `awaited` stay gone, tell the coordinator, which may turn to another operator.
         A gap alone does not cause that, because a node is not declared gone between its passes.
         """
         assert made.lease is not None
         router = self._router
         may_return = self._is_cut_off(now) or any(
-            not self.census.is_lost(node, now) for node in self._possible_holders()
+            not self.census.is_lost(node, now) for node in awaited
         )
         if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
             made.alone_since = None

@@ -31,7 +31,7 @@ def test_a_cause_is_free_as_often_as_promised(cause: Cause) -> None:
         Cause.INPUT_MISSING,
         Cause.RESULT_TOO_LARGE,
     )
-    limited = {Cause.LONE_MAKER: 8, Cause.DAMAGE: 3}
+    limited = {Cause.DAMAGE: 3}
     free = {**limited, **dict.fromkeys(charged, 0)}.get(cause, 20)
     are_free = [SETBACKS[each.cause].charge is Charge.NOTHING for each in judged([cause] * 20)]
     assert are_free == [True] * free + [False] * (20 - free)

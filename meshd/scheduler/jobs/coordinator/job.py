@@ -273,6 +273,8 @@ class ActiveJob:
         if full and full.cause is Cause.SINK_FULL:
             is_awaited = self.shards[number].phase is Phase.FINISHED and full.node == self.sink
             return full if is_awaited else None
+        if progress := self.announcements.rows.get(number):  # The second copy may lack room.
+            return None if progress.is_published else full
         return full if number in self.waiting else None
 
     def view(self) -> JobView:

@@ -44,7 +44,6 @@ from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
-    operator_of,
     regions_of,
 )
 from meshd.scheduler.placement.estimates import claimed_ns
@@ -296,14 +295,6 @@ class LeaseGrants:
     def _receives_files(self, node: NodeId) -> bool:
         """Return whether a node understands passed files. An unknown node is taken to do so."""
         return self._router.directory.supports(node, abilities.PASSED_FILES)
-
-    def has_other_operator(
-        self, job: ActiveJob, shard: int, nodes: Iterable[NodeId], now: Instant
-    ) -> bool:
-        """Return whether a row can go to an operator to which none of `nodes` belongs."""
-        router = self._router
-        excluded = {operator_of(router, node) for node in nodes}
-        return self._has_node(job, shard, lambda n: operator_of(router, n) not in excluded, now)
 
     def _has_node(
         self, job: ActiveJob, shard: int, is_wanted: Callable[[NodeId], bool], now: Instant

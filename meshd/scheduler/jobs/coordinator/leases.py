@@ -76,7 +76,7 @@ class Leases:
         self.deliveries = Deliveries(context.router, loads, store, self.grants, checkpoints)
         self.reuse = Reuse(context.router, loads.gaps, store, replicator, self.grants, scout)
         self.setbacks = Setbacks(
-            context.directory, store, replicator, self.grants, checkpoints, inputs, damage
+            context, store, replicator, self.grants, checkpoints, inputs, damage
         )
 
     def on_message(

@@ -34,9 +34,6 @@ NEWER_NODE_WAIT = Backoff(30 * SECOND, factor=1)
 LONE_MAKER_BACKOFF = Backoff(30 * SECOND, 10 * MINUTE)
 """Delay before a node that found no second holder for a shard's outputs gets that shard again."""
 
-LONE_RUNS_MAX = 8
-"""Number of a shard's runs that may find no second holder while it waits for another operator."""
-
 DAMAGES_MAX = 3
 """Number of a shard's runs that may meet a damaged blob before each counts as a failure."""
 
@@ -63,7 +60,7 @@ class Cause(Enum):
     FILES_FULL = auto()
     """The run has finished, but there is no room yet to publish its files or their second copy."""
     LONE_MAKER = auto()
-    """The run's files have no second holder, but another operator's nodes could run the shard."""
+    """The run's files have no second holder, but another operator has a pair of nodes for them."""
     STORE_FAILED = auto()
     """A write has failed for a reason other than room, which may or may not pass."""
     DAMAGE = auto()
@@ -146,13 +143,7 @@ SETBACKS: dict[Cause, SetbackRule] = {
     Cause.HOLDER_FULL: _NO_ROOM,
     # It has its own count, because each finished run would otherwise reset the backoff.
     Cause.FILES_FULL: _NO_ROOM._replace(counts_as=None),
-    # It is excused only a few times, because the other operator may never accept the shard.
-    Cause.LONE_MAKER: SetbackRule(
-        tolerated=LONE_RUNS_MAX,
-        then=Cause.RUN_FAILED,
-        wait=LONE_MAKER_BACKOFF,
-        outcome="run failed",
-    ),
+    Cause.LONE_MAKER: SetbackRule(outcome="run failed", wait=LONE_MAKER_BACKOFF),
     Cause.STORE_FAILED: _NO_ROOM._replace(is_shown=True),
     # Damage is excused only a few times, because a disk may damage every copy.
     Cause.DAMAGE: _DAMAGED._replace(tolerated=DAMAGES_MAX, then=Cause.REPEATED_DAMAGE),

@@ -7,12 +7,13 @@ from msgspec.structs import replace
 from meshd.core import Effect, ReportJob
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.repairs import Repairs
-from meshd.routing.directory import Directory
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE, HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
+from meshd.scheduler.jobs.coordinator.pairs import PairProspect, Pairs
 from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause, Charge, Setback
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.coordinator.store import JobStore
@@ -45,7 +46,7 @@ class Setbacks:
 
     def __init__(
         self,
-        directory: Directory,
+        context: NodeContext,
         store: JobStore,
         replicator: JobReplicator,
         grants: LeaseGrants,
@@ -53,7 +54,8 @@ class Setbacks:
         held_inputs: HeldInputs,
         damage: Damage,
     ) -> None:
-        self._directory = directory
+        self._directory = context.directory
+        self._pairs = Pairs(context)
         self._store = store
         self._replicator = replicator
         self._grants = grants
@@ -79,28 +81,40 @@ class Setbacks:
         if damaged := self._damage.cause_of(job, number, code, message):
             is_fatal = self._damage.is_fatal(job, number, damaged, code)
             cause = Cause.BEYOND_REPAIR if is_fatal else Cause.DAMAGE
-        elif code == NO_SECOND_HOLDER and self._may_pair_elsewhere(job, number, holder, now):
-            cause = Cause.LONE_MAKER
         else:
             cause = self._cause_of(job, number, code, message)
         setback = Setback(cause, holder, code, now, damaged)
         return self._apply(job, number, setback, message, now, wall_ns)
 
     def on_unpublished(self, job: ActiveJob, reply: OutputsPublished, now: Instant) -> list[Effect]:
-        """Handle a run whose files were refused. A lack of room that may pass costs no retry."""
+        """Handle a finished run whose files are not published.
+
+        A run that only lacks a second holder stays on its node, which is asked again, unless
+        another operator can make both copies now. It fails if no node will ever keep the copy.
+        """
         number = reply.shard
-        holder = job.shards[number].holder
-        assert holder is not None
-        if not reply.is_temporary or job.is_backup(number):
+        maker = job.shards[number].holder
+        assert maker is not None
+        cause = Cause.FILES_FULL if reply.is_temporary else None
+        if reply.code in (NO_SECOND_HOLDER, HOLDER_GONE):
+            prospect = self._pairs.prospect(job, number, maker, now)
+            if prospect is PairProspect.NOW:
+                cause = cause or Cause.LONE_MAKER
+            elif cause and self._directory.supports(maker, abilities.COPY_RETRIES):
+                setback = job.set_back(number, Setback(cause, maker, reply.code, now))
+                job.announcements.put_off(number, setback.until)
+                return []
+            elif not cause and (reply.code == HOLDER_GONE or prospect is PairProspect.LATER):
+                return []
+        if cause is None or job.is_backup(number):
             return self.on_failed(job, number, reply.code, reply.message, now)
-        setback = Setback(Cause.FILES_FULL, holder, reply.code, now)
-        return self._apply(job, number, setback, reply.message, now)
+        return self._apply(job, number, Setback(cause, maker, reply.code, now), reply.message, now)
 
     def on_unavailable(self, job: ActiveJob, number: int, code: str, now: Instant) -> list[Effect]:
         """Wait for a full sink, give way to a later attempt, or else run the shard again."""
         holder = job.shards[number].holder
         if code in FULL:
-            is_first = job.watches[number].setbacks.full is None
+            is_first = job.room_awaited(number) is None
             setback = job.set_back(number, Setback(Cause.SINK_FULL, job.sink, code, now))
             job.announcements.put_off(number, setback.until)
             return [ReportJob(job.name, "delayed", number, job.sink, code)] if is_first else []
@@ -114,18 +128,10 @@ class Setbacks:
             return self._apply(job, number, setback, message, now)
         return self._grants.reclaim(job, number, code, now)
 
-    def _may_pair_elsewhere(self, job: ActiveJob, number: int, maker: NodeId, now: Instant) -> bool:
-        """Return whether a row can go to an operator that has not yet lacked a second holder."""
-        outcomes = job.watches[number].setbacks.outcomes
-        earlier = (node for node, each in outcomes.items() if each.code == NO_SECOND_HOLDER)
-        return self._grants.has_other_operator(job, number, (maker, *earlier), now)
-
     def _cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cause:
         """Return the cause of a failed run that has met no damaged blob."""
         if code in FULL:
             return Cause.STORE_FAILED if code == STORE_FAILED else Cause.HOLDER_FULL
-        if code == HOLDER_GONE and job.shards[number].phase is Phase.FINISHED:
-            return Cause.RETURNED  # Its outputs have no node for their second copy.
         if code in BUSY:
             return Cause.TRANSIENT
         if self._is_caused_by_passed_files(job, number, code, message):

@@ -6,11 +6,15 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from meshd.network.files.published import PublishedFiles
+from meshd.scheduler.jobs.coordinator.setbacks import FETCH_TIMEOUT
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.jobs.unsettled import RunFiles
 
-_TEMPORARY = ("store-full", "disk-full", "fetches-full", "draining")
+_TEMPORARY = ("store-full", "disk-full", "store-failed", "fetches-full", "draining", FETCH_TIMEOUT)
 """The codes with which a node of any release reports that it cannot fetch a copy at present."""
+
+_ABOUT_RUN = ("name-taken", "blob-missing", "hash-mismatch", "size-changed", "piece-length")
+"""The codes which mean that a run's files are outdated or damaged."""
 
 
 class OutputRefusal(NamedTuple):
@@ -20,6 +24,16 @@ class OutputRefusal(NamedTuple):
     message: str = ""
     is_temporary: bool = False
     """Whether the files would fit once other data is removed, so that their job should wait."""
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether the node that has refused a copy may take it later."""
+        return self.is_temporary or self.code in _TEMPORARY
+
+    @property
+    def is_about_run(self) -> bool:
+        """Whether the cure is a new run rather than another holder."""
+        return self.code in _ABOUT_RUN
 
 
 def refusal_of(files: PublishedFiles, shard: int, run: RunFiles) -> OutputRefusal | None:
@@ -66,9 +80,12 @@ def may_keep_delivered(files: PublishedFiles, shard: int, run: RunFiles) -> bool
 
 
 def no_second_holder(refusals: Collection[OutputRefusal]) -> OutputRefusal:
-    """Return the refusal of a run, given those of all nodes that were asked for its second copy."""
+    """Return the refusal of a run, given those of all nodes that were asked for its second copy.
+
+    A node whose fetch has timed out is absent rather than full, so that is no lack of room.
+    """
     unknown = "none of 0.5.0 is known that has the same operator"
     reasons = ", ".join(sorted({each.code for each in refusals})) or unknown
     message = f"no other node keeps a second copy of its outputs: {reasons}"
-    is_temporary = any(each.is_temporary or each.code in _TEMPORARY for each in refusals)
+    is_temporary = any(each.may_pass and each.code != FETCH_TIMEOUT for each in refusals)
     return OutputRefusal(NO_SECOND_HOLDER, message, is_temporary)
