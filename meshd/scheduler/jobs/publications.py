@@ -40,6 +40,7 @@ from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.listings import FileListings
 from meshd.network.files.published import PublishedFiles
+from meshd.routing.availability import PATIENCE, AwaitedRole, Reachability
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.holder.held_shard import Lease
@@ -88,13 +89,10 @@ from protocols.files import (
 from protocols.job import AskKept, OutputsPublished, ShardsKept
 from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
-from protocols.types import HOUR, MINUTE, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, Cid, Instant, JobId, NodeId
 
 DOUBT_NS = 24 * HOUR
 """Time after a job's deadline at which files are kept, if no guardian has said whose they are."""
-
-GONE_HOLDER_NS = 2 * MINUTE
-"""Time for which a run waits for a second holder that is gone. Restarts take less time."""
 
 COPIES_MAX = 1_024
 """Maximum number of pages of files that a node copies at a time. More get "fetches-full"."""
@@ -120,7 +118,7 @@ class _Made:
     is_foreign: bool = False
     """Whether the job belongs to another operator than this node's."""
     alone_since: Instant | None = None
-    """The steady time since which every possible second holder has been gone, or None."""
+    """The steady time since which every possible second holder has been out of reach, or None."""
 
     def forget_second(self) -> None:
         self.second = None
@@ -154,6 +152,7 @@ class Publications(DeadlineReporter):
         expects_peers: Callable[[], bool],
     ) -> None:
         self._expects_peers = expects_peers
+        self._absences = context.absences
         self._blob_holders = context.blob_holders
         me = self._me = context.me
         router = self._router = context.router
@@ -361,7 +360,7 @@ class Publications(DeadlineReporter):
             return []
         guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
         kept_at = shard.offer.ends_at + DOUBT_NS
-        if made.second is not None and not self._is_present(made.second):
+        if self._needs_other_holder(made, now):
             made.forget_second()
         effects: list[Effect] = []
         run = RunFiles(made.listing, made.files, made.second, made.is_foreign)
@@ -369,7 +368,8 @@ class Publications(DeadlineReporter):
             return [self._refuse(made, shard.scheduler, refusal, now)]
         if copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made.refusals, now, shard.offer.sink)
-            if made.second is not None:
+            if made.second and self._absences.availability(made.second, now).has_route:
+                made.alone_since = None
                 request = CopyOutputs(
                     made.outputs,
                     made.copied_pages,
@@ -415,15 +415,21 @@ class Publications(DeadlineReporter):
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._job_courier.send(node, reply, now)
 
-    def _is_present(self, node: NodeId) -> bool:
-        """Return whether a node is a live member. A revoked or forgotten one has no verdict."""
-        directory = self._router.directory
-        return node in directory.members and not directory.is_gone(node)
+    def _needs_other_holder(self, made: _Made, now: Instant) -> bool:
+        """Return whether a run's second holder is presumed lost, or only another has a route."""
+        if made.second is None:
+            return False
+        if self._absences.is_presumed_lost(made.second, now):
+            return True
+        if made.is_published or self._absences.availability(made.second, now).has_route:
+            return False
+        return self._second_holder(made.refusals, now) is not None
 
-    def _possible_holders(self) -> list[NodeId]:
-        """Return the other known nodes of this operator whose release can keep a second copy."""
+    def _possible_holders(self, now: Instant) -> list[NodeId]:
+        """Return the other nodes of this operator that are not lost and can keep a second copy."""
         directory = self._router.directory
         others = (node for node in directory.members if node != self._me)
+        others = (node for node in others if not self._absences.is_lost(node, now))
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
@@ -436,8 +442,8 @@ class Publications(DeadlineReporter):
         made.refusals = {node: each for node, each in made.refusals.items() if not each.may_pass}
         if any(each.is_about_run for each in made.refusals.values()):
             return [self._refuse(made, leader, no_second_holder(made.refusals.values()), now)]
-        awaited = [node for node in self._possible_holders() if node not in made.refusals]
-        if refusal.is_temporary or not (awaited or self._is_cut_off(now)):
+        awaited = [node for node in self._possible_holders(now) if node not in made.refusals]
+        if refusal.is_temporary or not (awaited or self._may_meet_holder(now)):
             return [self._refuse(made, leader, refusal, now)]
         return self._await_holder(made, awaited, leader, now)
 
@@ -446,30 +452,31 @@ class Publications(DeadlineReporter):
     ) -> list[Effect]:
         """Wait for a second holder to come within reach. The coordinator will ask again.
 
-        If all `awaited` stay gone, tell the coordinator, which may turn to another operator.
-        A gap alone does not cause that, because a node is not declared gone between its passes.
+        If all `awaited` stay out of reach, tell the coordinator, which may use another operator.
+        A gap or a planned outage does not cause that, because the node is expected back.
         """
         assert made.lease is not None
         router = self._router
-        may_return = self._is_cut_off(now) or any(
-            not self.census.is_lost(node, now) for node in awaited
-        )
+        states = (self._absences.availability(node, now).state for node in awaited)
+        may_return = not awaited or any(state is not Reachability.OUT_OF_REACH for state in states)
         if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
             made.alone_since = None
             return []
         steady = router.steady.read(now)
         made.alone_since = made.alone_since or steady
-        if steady < made.alone_since + router.pace.stretch(GONE_HOLDER_NS):
+        patience_ns = router.pace.stretch(PATIENCE[AwaitedRole.SECOND_HOLDER].restart_ns)
+        if steady < made.alone_since + patience_ns:
             return []
-        message = "every node that could keep a second copy of its outputs is gone"
+        message = "every node that could keep a second copy of its outputs is out of reach"
         return [self._reply(leader, OutputsPublished(*made.lease, HOLDER_GONE, message), now)]
 
-    def _is_cut_off(self, now: Instant) -> bool:
+    def _may_meet_holder(self, now: Instant) -> bool:
         """Return whether this node knows or expects others, but reaches none to hear of more."""
         others = [node for node in self._router.directory.members if node != self._me]
+        others = [node for node in others if not self._absences.is_lost(node, now)]
         if not others:
             return self._expects_peers()
-        return not any(self._router.predict(self._me, n, now) for n in others)
+        return not any(self._absences.availability(node, now).has_route for node in others)
 
     def _second_holder(
         self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
@@ -485,14 +492,15 @@ class Publications(DeadlineReporter):
             return router.geometry.is_satellite(directory.site(node))
 
         ranks = []
-        for node in self._possible_holders():
-            if node in unfit or directory.is_gone(node):
+        for node in self._possible_holders(now):
+            if node in unfit:
                 continue
-            if path := router.predict(self._me, node, now):
+            availability = self._absences.availability(node, now)
+            if availability.has_route:
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                ranks.append((is_across, is_idle, node == sink, path.arrive, node))
+                ranks.append((is_across, is_idle, node == sink, availability.expected_at, node))
         return min(ranks)[-1] if ranks else None
 
     def _on_copied(self, source: NodeId, copied: OutputsCopied, now: Instant) -> list[Effect]:
