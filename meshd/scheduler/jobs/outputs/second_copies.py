@@ -29,7 +29,7 @@ from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
-from meshd.scheduler.jobs.coordinator.held_inputs import RETURN_NS
+from meshd.routing.availability import AwaitedRole
 from meshd.scheduler.jobs.outputs.census import OutputCensus, as_outputs
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
@@ -96,6 +96,7 @@ class SecondCopies:
         self._router = courier.router
         self._files = files
         self._census = census
+        self._absences = context.absences
         self._unsettled = unsettled
         self._choose = choose
         self._partners: dict[NodeId, _Partner] = {}
@@ -110,7 +111,7 @@ class SecondCopies:
     def is_kept(self, file: PublishedFile, node: NodeId, now: Instant) -> bool:
         """Return whether a file's partner has its copy, and nothing has put that in doubt."""
         partner = self._partners.get(node)
-        if partner is None or self._census.is_lost(node, now):
+        if partner is None or self._absences.is_presumed_lost(node, now):
             return False
         return partner.is_compared and file not in partner.lacking and file not in partner.unlisted
 
@@ -123,7 +124,7 @@ class SecondCopies:
     def on_paired(self, node: NodeId, now: Instant) -> None:
         """Watch a node that has the other copy of a new output."""
         self._partners.setdefault(node, _Partner())
-        if self._census.is_lost(node, now):
+        if self._absences.is_presumed_lost(node, now):
             self.on_news(node, now)
         elif self._is_polled(node) and node not in self.retries:
             self.retries.add(node, now + ROSTER_POLL_NS)
@@ -197,7 +198,7 @@ class SecondCopies:
         """Take the next step towards a second copy of each file that is shared with a node."""
         partner = self._partners[node]
         steady = self._router.steady.read(now)
-        is_lost = self._census.is_lost(node, now)
+        is_lost = self._absences.is_presumed_lost(node, now)
         partner.lost_at = (partner.lost_at or steady) if is_lost else None
         if is_lost:
             partner.is_compared = False
@@ -212,7 +213,7 @@ class SecondCopies:
             elif self._is_polled(node) and self.shared_with(node):
                 self.retries.add(node, now + ROSTER_POLL_NS)
             return []
-        patience_ns = self._router.pace.stretch(RETURN_NS)
+        patience_ns = self._absences.patience_ns(AwaitedRole.OUTPUT_HOLDER, node, now)
         if partner.lost_at and steady < partner.lost_at + patience_ns:
             self.retries.add(node, now + partner.lost_at + patience_ns - steady)
             return []
@@ -233,7 +234,7 @@ class SecondCopies:
             node,
             *self._router.directory.lacking(abilities.LOSS_REPAIR),
             *(n for n, each in self._partners.items() if steady < each.refuses_until),
-            *(n for n in self._router.directory.members if self._census.is_lost(n, now)),
+            *(n for n in self._router.directory.members if self._absences.is_presumed_lost(n, now)),
         }
         effects = self.retries.send(node, (), None, now)
         if successor := self._choose(unfit, now):
