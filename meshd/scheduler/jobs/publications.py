@@ -178,7 +178,7 @@ class Publications(DeadlineReporter):
         self.copies = SecondCopies(
             context, files, census, self.unsettled, courier, self._second_holder
         )
-        self.surplus = SurplusCopies(context, files, census, self.unsettled, self.copies, courier)
+        self.surplus = SurplusCopies(context, files, self.unsettled, self.copies, courier)
         self._receiver = CopyReceiver(
             context,
             files,

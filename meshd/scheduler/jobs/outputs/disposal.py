@@ -64,6 +64,7 @@ class OutputDisposal:
         self._scheduler = scheduler
         self._files = files
         self._census = census
+        self._absences = context.absences
         self._unsettled = unsettled
         self._courier = courier
         self._started_at: Instant = 0
@@ -198,7 +199,7 @@ class OutputDisposal:
         effects = self.retries.send(job, sorted(stale), None, now)
         for node, files in sorted(stale.items()):
             is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-            if is_able and not self._census.is_lost(node, now):
+            if is_able and not self._absences.is_presumed_lost(node, now):
                 request = DiscardOutputs(tuple(files[:CHANGES_MAX]))
                 effects.append(self._courier.send(node, request, now))
                 effects.append(FilesWanted((node,), follow=False))
@@ -210,7 +211,11 @@ class OutputDisposal:
         """Yield the files of a shard's earlier runs. One with the right content may be needed."""
         maker = row.maker or row.holder
         listed = {node: listed_among(files, row.output) for node, files in holders.items()}
-        whole = {n for n, files in listed.items() if files and not self._census.is_lost(n, now)}
+        whole = {
+            n
+            for n, files in listed.items()
+            if files and not self._absences.is_presumed_lost(n, now)
+        }
         delivered = [file for files in listed.values() for file in files]
         made_at = max((file.date for file in delivered), default=0)
         right = set(as_outputs(delivered))

@@ -16,7 +16,7 @@ from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
-from meshd.scheduler.jobs.outputs.census import OutputCensus, as_outputs
+from meshd.scheduler.jobs.outputs.census import as_outputs
 from meshd.scheduler.jobs.outputs.second_copies import REPAIRING, SecondCopies
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
@@ -52,14 +52,13 @@ class SurplusCopies:
         self,
         context: NodeContext,
         files: PublishedFiles,
-        census: OutputCensus,
         unsettled: UnsettledPublications,
         copies: SecondCopies,
         courier: Courier[FileMessage],
     ) -> None:
         self._router = courier.router
         self._files = files
-        self._census = census
+        self._absences = context.absences
         self._unsettled = unsettled
         self._copies = copies
         self._courier = courier
@@ -91,7 +90,7 @@ class SurplusCopies:
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         copies = [file for file in self._copies.shared_with(node) if file.copy == SECOND_COPY]
         is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-        if not copies or not is_able or self._census.is_lost(node, now):
+        if not copies or not is_able or self._absences.is_presumed_lost(node, now):
             self._comparisons.pop(node, None)
             self.retries.remove(node)
             return []
