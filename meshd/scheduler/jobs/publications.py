@@ -168,12 +168,11 @@ class Publications(DeadlineReporter):
 
     def _add_aftercare(self, context: NodeContext, census: OutputCensus) -> None:
         """Create the parts that look after delivered outputs, and connect the scheduler to them."""
-        router = self._router
         scheduler = self._scheduler
         files = self._files
         courier = self._courier
         self.census = census
-        self.losses = LossDetector(router, scheduler, census, self.unsettled, self._job_courier)
+        self.losses = LossDetector(context, scheduler, census, self.unsettled, self._job_courier)
         self.disposal = OutputDisposal(context, scheduler, files, census, self.unsettled, courier)
         self.copies = SecondCopies(
             context, files, census, self.unsettled, courier, self._second_holder

@@ -13,11 +13,10 @@ from typing import NamedTuple
 
 from meshd.base.names import some_names
 from meshd.core import Effect, FilesWanted
+from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
-from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
+from meshd.routing.availability import PATIENCE, AwaitedRole, Reachability
 from meshd.scheduler.jobs.attempts import first_id, output_folder
-from meshd.scheduler.jobs.coordinator.held_inputs import RETURN_NS
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.outputs.census import (
     EMPTY_LISTING,
@@ -74,16 +73,17 @@ class LossDetector:
 
     def __init__(
         self,
-        router: Router,
+        context: NodeContext,
         scheduler: Scheduler,
         census: OutputCensus,
         unsettled: UnsettledPublications,
         courier: Courier[JobMessage],
     ) -> None:
-        self._me = router.directory.me
-        self._router = router
+        self._me = context.me
+        self._router = context.router
         self._scheduler = scheduler
         self._census = census
+        self._absences = context.absences
         self._unsettled = unsettled
         self._courier = courier
         self._roll_calls: dict[JobId, _Inquiry] = {}
@@ -140,7 +140,7 @@ class LossDetector:
         return self._router.directory.supports(node, abilities.LOSS_REPAIR)
 
     def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
-        return node == self._me or self._router.is_reachable(node, now, PLACEMENT)
+        return self._absences.availability(node, now).state is Reachability.IN_REACH
 
     # --- before a job completes -----------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class LossDetector:
         waited_ns = steady - call.since
         makers = _makers(job.view())
         nodes = sorted(set(makers.values()))
-        lost = {node for node in nodes if self._census.is_lost(node, now)}
+        lost = {node for node in nodes if self._absences.is_presumed_lost(node, now)}
         unheard = [node for node in nodes if node not in lost and node not in call.kept]
         silent = [node for node in unheard if self._owes_answer(node, now)]
         missing = self._missing(job, makers, lost, now)
@@ -168,7 +168,8 @@ class LossDetector:
             text = "[its published outputs are missing; the job fails unless they reappear]\n"
             job.log.add(now, missing[0], makers[missing[0]], text)
         is_final = job.row.spec.publish_copies != 2 and any(makers[i] not in lost for i in missing)
-        if is_final or (missing and waited_ns >= stretch(RETURN_NS)):
+        patience_ns = stretch(PATIENCE[AwaitedRole.OUTPUT_HOLDER].restart_ns)
+        if is_final or (missing and waited_ns >= patience_ns):
             job.fail(OUTPUTS_LOST)
             del self._roll_calls[job.name]
             return []
@@ -205,12 +206,10 @@ class LossDetector:
 
     def _owes_answer(self, node: NodeId, now: Instant) -> bool:
         """Return whether a maker can answer now, unless it has failed. No job waits for a pass."""
-        router = self._router
         if not self._can_answer(node):
             return False
-        if self._is_in_contact(node, now):
-            return True
-        return not (router.predict(self._me, node, now) or router.outages.is_away(node, now))
+        availability = self._absences.availability(node, now)
+        return availability.state is Reachability.IN_REACH or availability.expected_at is None
 
     def _missing(
         self, job: ActiveJob, makers: dict[int, NodeId], lost: set[NodeId], now: Instant
@@ -301,7 +300,7 @@ class LossDetector:
         unheard: set[NodeId] = set()
         if view.sink == self._me:
             lost = set(delivered) - self._sound_results(first_id(view))
-        elif census.is_lost(view.sink, now):
+        elif self._absences.is_presumed_lost(view.sink, now):
             lost = set(delivered)
         else:
             lost = {shard for shard in delivered if inquiry.lacks(view.sink, shard)}
@@ -310,7 +309,7 @@ class LossDetector:
         unlisted = self._unlisted.get(view.job, set(makers.values()) - {self._me})
         held = census.by_shard(output_folder(view.job, view.row)) if makers else {}
         for shard, maker in makers.items():
-            if maker in unlisted and not census.is_lost(maker, now):
+            if maker in unlisted and not self._absences.is_presumed_lost(maker, now):
                 unheard.add(maker)
             elif not census.survives(delivered[shard].output, held.get(shard, {}), now):
                 lost.add(shard)
