@@ -128,9 +128,9 @@ def _describe_changed_inputs(context: RequestContext, view: JobView) -> list[str
 def _check_living_candidates(context: RequestContext, view: JobView) -> None:
     """Raise "no-candidates" unless a node that is not gone may run a job."""
     nodes = check_candidates(context, view.row.spec)
-    census = context.node.publications.census
+    is_lost = context.node.publications.absences.is_presumed_lost
     knows_all = not context.node.roll_calls or view.row.spec.placement.nodes
-    if nodes and knows_all and all(census.is_lost(node, context.clock.now()) for node in nodes):
+    if nodes and knows_all and all(is_lost(node, context.clock.now()) for node in nodes):
         example = context.names.name_of(nodes[0])
         absences = " or ".join(
             sorted({*map(context.node.router.directory.describe_absence, nodes)})

@@ -149,7 +149,7 @@ class Predecessors:
         self._store = scheduler.coordinator.store
         self._files = files
         self._listings = listings
-        self._census = OutputCensus(router, files, listings)
+        self._census = OutputCensus(context, files, listings)
         courier = Courier(me, PacketLabel.PREDECESSORS, RECOVERY_PORT, RECOVERY, router)
         self.polls: RetryQueue[JobId, RecoveryMessage] = context.retry_queues.new(
             courier, POLL_BACKOFF

@@ -152,7 +152,7 @@ class Publications(DeadlineReporter):
         expects_peers: Callable[[], bool],
     ) -> None:
         self._expects_peers = expects_peers
-        self._absences = context.absences
+        self.absences = context.absences
         self._blob_holders = context.blob_holders
         me = self._me = context.me
         router = self._router = context.router
@@ -164,7 +164,7 @@ class Publications(DeadlineReporter):
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}
         self.unsettled = UnsettledPublications(context, files, self._courier, self._is_refused)
-        self._add_aftercare(context, OutputCensus(router, files, listings))
+        self._add_aftercare(context, OutputCensus(context, files, listings))
 
     def _add_aftercare(self, context: NodeContext, census: OutputCensus) -> None:
         """Create the parts that look after delivered outputs, and connect the scheduler to them."""
@@ -367,7 +367,7 @@ class Publications(DeadlineReporter):
             return [self._refuse(made, shard.scheduler, refusal, now)]
         if copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made.refusals, now, shard.offer.sink)
-            if made.second and self._absences.availability(made.second, now).has_route:
+            if made.second and self.absences.availability(made.second, now).has_route:
                 made.alone_since = None
                 request = CopyOutputs(
                     made.outputs,
@@ -418,9 +418,9 @@ class Publications(DeadlineReporter):
         """Return whether a run's second holder is presumed lost, or only another has a route."""
         if made.second is None:
             return False
-        if self._absences.is_presumed_lost(made.second, now):
+        if self.absences.is_presumed_lost(made.second, now):
             return True
-        if made.is_published or self._absences.availability(made.second, now).has_route:
+        if made.is_published or self.absences.availability(made.second, now).has_route:
             return False
         return self._second_holder(made.refusals, now) is not None
 
@@ -428,7 +428,7 @@ class Publications(DeadlineReporter):
         """Return the other nodes of this operator that are not lost and can keep a second copy."""
         directory = self._router.directory
         others = (node for node in directory.members if node != self._me)
-        others = (node for node in others if not self._absences.is_lost(node, now))
+        others = (node for node in others if not self.absences.is_lost(node, now))
         able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
@@ -456,7 +456,7 @@ class Publications(DeadlineReporter):
         """
         assert made.lease is not None
         router = self._router
-        states = (self._absences.availability(node, now).state for node in awaited)
+        states = (self.absences.availability(node, now).state for node in awaited)
         may_return = not awaited or any(state is not Reachability.OUT_OF_REACH for state in states)
         if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
             made.alone_since = None
@@ -472,10 +472,10 @@ class Publications(DeadlineReporter):
     def _may_meet_holder(self, now: Instant) -> bool:
         """Return whether this node knows or expects others, but reaches none to hear of more."""
         others = [node for node in self._router.directory.members if node != self._me]
-        others = [node for node in others if not self._absences.is_lost(node, now)]
+        others = [node for node in others if not self.absences.is_lost(node, now)]
         if not others:
             return self._expects_peers()
-        return not any(self._absences.availability(node, now).has_route for node in others)
+        return not any(self.absences.availability(node, now).has_route for node in others)
 
     def _second_holder(
         self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
@@ -494,7 +494,7 @@ class Publications(DeadlineReporter):
         for node in self._possible_holders(now):
             if node in unfit:
                 continue
-            availability = self._absences.availability(node, now)
+            availability = self.absences.availability(node, now)
             if availability.has_route:
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots

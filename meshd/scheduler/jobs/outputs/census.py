@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from meshd.core.files import LISTING_HEAD, listing_of
+from meshd.network.context import NodeContext
 from meshd.network.files.listings import FileListings
 from meshd.network.files.outputs import parse_output_name
 from meshd.network.files.published import PublishedFiles
-from meshd.routing.router import Router
 from protocols.cid import cid_of
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import MILLISECOND, Cid, Duration, Instant, JobId, NodeId
@@ -31,23 +31,12 @@ FilesByNode = dict[NodeId, list[PublishedFile]]
 class OutputCensus:
     """Answers questions about the holders of outputs. The answers are as old as the lists."""
 
-    def __init__(self, router: Router, files: PublishedFiles, listings: FileListings) -> None:
-        self._me = router.directory.me
-        self._router = router
+    def __init__(self, context: NodeContext, files: PublishedFiles, listings: FileListings) -> None:
+        self._me = context.me
+        self._router = context.router
+        self._absences = context.absences
         self._files = files
         self._listings = listings.view()
-
-    def is_lost(self, node: NodeId, now: Instant) -> bool:
-        """Return whether a node is gone, excluded or forgotten, and not in a planned outage."""
-        router = self._router
-        if node == self._me:
-            return False
-        listing = self._listings.get(node)
-        if router.outages.is_retired(node, now) or (listing and listing.is_excluded):
-            return True
-        is_forgotten = router.gossip_hops is None and node not in router.directory.members
-        is_gone = is_forgotten or router.directory.is_gone(node)
-        return is_gone and not router.outages.is_away(node, now)
 
     def files_of(self, node: NodeId) -> Mapping[str, PublishedFile]:
         """Return the listed files of another node by name."""
@@ -67,7 +56,7 @@ class OutputCensus:
         """Return whether the list of every node that is not lost is at most `age_ns` old."""
         since = self._router.steady.read(now) - age_ns
         outdated = (node for node, listing in self._listings.items() if listing.as_of < since)
-        return all(self.is_lost(node, now) for node in outdated)
+        return all(self._absences.is_presumed_lost(node, now) for node in outdated)
 
     def own(self, folder: str) -> list[PublishedFile]:
         """Return this node's outputs in a job's folder."""
@@ -95,7 +84,11 @@ class OutputCensus:
 
     def survives(self, listing: Cid | None, holders: FilesByNode, now: Instant) -> bool:
         """Return whether every file of a shard's listing is on some node that is not lost."""
-        copies = [files for node, files in holders.items() if not self.is_lost(node, now)]
+        copies = [
+            files
+            for node, files in holders.items()
+            if not self._absences.is_presumed_lost(node, now)
+        ]
         joined = {file.name: file for files in copies for file in files}
         copies.append(list(joined.values()))
         return listing == EMPTY_LISTING or any(listed_among(files, listing) for files in copies)
