@@ -253,8 +253,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Raise the limit, or write less.",
         ),
         "scratch-limit": (
-            "The shard's files exceed `limits.scratch_mb` in size or number, or its node's disk is "
-            "full.",
+            "The shard's files exceed `limits.scratch_mb` in size or number, or they fill a disk "
+            "that is smaller than that.",
             "Raise the limit, or remove temporary files sooner.",
         ),
         "out-files-limit": (

@@ -116,7 +116,7 @@ async def test_a_program_may_report_errors_that_no_limit_caused(harness: WorkerH
 
 
 @pytest.mark.linux("/proc")
-@pytest.mark.parametrize("code", ["open-files-limit", "scratch-limit"])
+@pytest.mark.parametrize("code", ["open-files-limit", "scratch-limit", "disk-full"])
 def test_a_reported_error_counts_once_a_measurement_supports_it(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, code: str
 ) -> None:
@@ -124,10 +124,11 @@ def test_a_reported_error_counts_once_a_measurement_supports_it(
     folder.work.mkdir(parents=True)
     folder.stderr.write_text("Too many open files\nNo space left on device\n")
     shard = SimpleNamespace(kind="command", output_bytes_max=1, memory_bytes=1, scratch_bytes_max=0)
-    monkeypatch.setattr(watch.shutil, "disk_usage", lambda path: SimpleNamespace(free=3 << 20))
+    disk = SimpleNamespace(free=3 << 20, total=1 << 40 if code == "disk-full" else 4 << 20)
+    monkeypatch.setattr(watch.shutil, "disk_usage", lambda path: disk)
     files = watch.FileWatch(cast(RunShard, shard), folder, tmp_path / "stdout")
     files.finish()
-    if code == "scratch-limit":
+    if code != "open-files-limit":
         script = "head -c 3000000 /dev/zero > rows; rm rows"
         subprocess.run(["sh", "-c", script], cwd=folder.work, check=True)
     else:

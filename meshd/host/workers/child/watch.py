@@ -77,7 +77,7 @@ class FileWatch:
         """Check a running program, whose processes are `pids`. Call this every `SAMPLE_S`.
 
         Raises:
-            MeshError: "output-limit", "scratch-limit" or "open-files-limit".
+            MeshError: "output-limit", "scratch-limit", "disk-full" or "open-files-limit".
         """
         self._check_output()
         if time.monotonic() < self._due:
@@ -126,9 +126,12 @@ class FileWatch:
             self._check_disk(_FULL_BYTES)
 
     def _check_disk(self, needed_bytes: int) -> None:
-        if shutil.disk_usage(self._folder.folder).free < needed_bytes:
+        """Raise "disk-full", for which a shard waits, unless the disk may be too small for it."""
+        disk = shutil.disk_usage(self._folder.folder)
+        if disk.free < needed_bytes:
+            code = "disk-full" if disk.total > self._bytes_max else "scratch-limit"
             message = "the disk that holds the node's scratch space is full"
-            raise MeshError("scratch-limit", f"{message}; free some space, or set its TMPDIR")
+            raise MeshError(code, f"{message}; free some space, or set its TMPDIR")
 
 
 class MemoryWatch:
