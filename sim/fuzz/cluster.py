@@ -18,6 +18,9 @@ CLUSTER_FIRST_SEED = 1_000_000
 MEMORY_MB = 4_000
 """The memory of every node that has no more, which is the most that a shard reserves."""
 
+UNPAIRED_DEADLINE_S = 60.0
+"""Deadline of a job that may wait for a destroyed second holder, so that it ends within the run."""
+
 
 def with_cluster(
     rng: Random, scenario: Scenario, names: tuple[str, ...], span_s: tuple[int, int]
@@ -45,8 +48,11 @@ def with_cluster(
     survivors = _survivors(scenario, names)
     # The operators certify the nodes in turn, and both copies must stay with one operator.
     operators = {names.index(name) % max(1, scenario.node.operators) for name in survivors}
-    if len(operators) == len(survivors):
-        jobs = [replace(job, publish_copies=UNSET) for job in jobs]
+    if len(operators) == len(survivors) < len(names):
+        jobs = [
+            replace(job, deadline_s=UNPAIRED_DEADLINE_S) if job.publish_copies == 2 else job
+            for job in jobs
+        ]
     return replace(
         scenario,
         node=replace(scenario.node, slots=slots, memory_mb=MEMORY_MB),
@@ -74,7 +80,7 @@ def _introductions(scenario: Scenario, jobs: list[Submit], survivors: list[str])
         for action in scenario.timeline
         if isinstance(action, Start)
         for name in as_names(action.nodes)
-        if name in sources
+        if name in sources and set(survivors) - {name}
     ]
 
 

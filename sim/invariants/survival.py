@@ -21,7 +21,8 @@ from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, founders_of, job_row_from
-from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView, Phase
+from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, RESULT_ROW, JobStatus, JobView, Phase
+from meshd.scheduler.placement.constraints import operator_of
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.children import CHILD_MARK
 from protocols.job import SUPERSEDED
@@ -173,6 +174,7 @@ class JobSurvival:
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or has_failed_with_predecessor(view)
+            or self._has_failed_without_pair(view)
             or (view.row.code == SUPERSEDED and self._has_retry_delivered(view))
             or waive(self._reached, Waiver.LOST_RESULTS, has_lost_outputs(view, self._remaining))
             or waive(self._reached, Waiver.RESTORED_JOB, may_fail)
@@ -215,6 +217,19 @@ class JobSurvival:
         return any(
             log.job in later and log.reports["stored"] for log in self._recorder.jobs.values()
         )
+
+    def _has_failed_without_pair(self, view: JobView) -> bool:
+        """Return whether a job has failed for two copies, and no operator has two nodes left.
+
+        It may have waited until its deadline only if a node is gone, which might have returned.
+        """
+        codes = (NO_SECOND_HOLDER, "deadline") if self._gone else (NO_SECOND_HOLDER,)
+        if view.row.spec.publish_copies != 2 or view.row.code not in codes:
+            return False
+        operators = [operator_of(h.node.router, h.id) for h in self._remaining if h.node]
+        has_no_pair = len(set(operators)) == len(operators)
+        self._reached["a job could not have two copies"] += has_no_pair
+        return has_no_pair
 
     def _has_lost_maker(self, view: JobView) -> bool:
         """Return whether a job has all its listings, but has lost every holder of some output."""
