@@ -104,7 +104,7 @@ def _check_whole_mesh(simulator: Simulator, reached: Counter[str]) -> None:
     for names in _components(graph):
         _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
         for name in names:
-            _routes(simulator, graph, name, names, reached)
+            _routes(simulator, graph, name, names)
             node = simulator.host(name).running
             linked = filter(node.neighbours.ready_link, node.membership.missing)
             require(not any(linked), "no linked neighbour is still missed", name)
@@ -372,9 +372,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
             require(way is not None, "every reachable node has a route", name, near)
 
 
-def _routes(
-    simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str], reached: Counter[str]
-) -> None:
+def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]) -> None:
     """Check that node `name` has a loop-free, nearly optimal route to every reachable node."""
     import networkx as nx
 
@@ -395,7 +393,7 @@ def _routes(
         excess = way.arrive - simulator.now - best[target]
         near = excess <= MICROSECOND * len(names)
         require(near, "routes are near the optimum", name, target, excess)
-        _walk(simulator, source, to, len(names), reached)
+        _walk(simulator, source, to, len(names))
 
 
 def _stations(simulator: Simulator) -> set[str]:
@@ -406,9 +404,7 @@ def _stations(simulator: Simulator) -> set[str]:
     return {name for name, relays in zip(plan.names, plan.relays, strict=True) if not relays}
 
 
-def _walk(
-    simulator: Simulator, host: Host, to: NodeId, hops_max: int, reached: Counter[str]
-) -> None:
+def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
     """Follow each router's next hop from `host` to node `to`, and check that no node repeats."""
     at = simulator.now
     met = [host.name]
@@ -422,25 +418,10 @@ def _walk(
         assert there is not None
         host = there
         at = max(at, hop.depart) + hop.hop_ns
-        if host.name in met:
-            loop = [simulator.host(name) for name in met[met.index(host.name) :]]
-            if waive(reached, Waiver.WRONG_CLOCK, _has_correction_expired(loop, simulator.now)):
-                return
         require(
             host.name not in met and len(met) <= hops_max, "routes are loop-free", *met, host.name
         )
         met.append(host.name)
-
-
-def _has_correction_expired(hosts: list[Host], now: Instant) -> bool:
-    """Return whether a fast clock made one host discard a correction that another still applies."""
-    return any(
-        now < correction.finish <= host.local_time(now)
-        and correction not in host.running.router.corrections
-        for other in hosts
-        for correction in other.running.router.corrections
-        for host in hosts
-    )
 
 
 # --- letters and stored state -----------------------------------------------------------------
