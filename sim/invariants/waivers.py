@@ -101,11 +101,10 @@ class Waiver(StrEnum):
     LYING_NODE = "lying-node"
     """Others may believe what a Byzantine node has signed about its own addresses and links."""
     WRONG_CLOCK = "wrong-clock"
-    """A live node is declared dead, or a route has a loop.
+    """A live node is declared dead.
 
-    A verdict is excused only if two clocks, or a clock and the true time, were further apart than
-    the tolerance. A loop is excused only if one of its nodes still applies a correction of the plan
-    that has expired early on the clock of another.
+    The waiver applies only if two clocks, or a clock and the true time, were further apart than the
+    tolerance.
     """
     DORMANT_SITES = "dormant-sites"
     """A node may miss a path through satellites that the simulation keeps dormant."""
