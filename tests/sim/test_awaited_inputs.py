@@ -65,13 +65,14 @@ def test_a_holder_behind_a_dead_relay_is_awaited_until_the_deadline():
     assert world.job(job).row.code == "deadline"
 
 
-def test_a_copy_is_used_while_the_holder_is_behind_a_dead_relay():
+@pytest.mark.parametrize("size", [100, len(PICTURE)])
+def test_a_copy_is_used_while_the_holder_is_behind_a_dead_relay(size):
     world = with_picture_on_c("ab", "bc", "ad")
     publish(world, "d", "picture", PICTURE)
     world.node("a").context.blob_holders.add(cid_of(PICTURE), world.host("d").id)
     world.kill("b")
     world.run_for(20 * SECOND)
-    job = submit_held(world, "a", "c", "a")
+    job = submit_held(world, "a", "c", "a", size=size)
     world.run_for(2 * MINUTE)
     assert world.job(job).row.status is JobStatus.COMPLETED
 

@@ -30,20 +30,26 @@ from protocols.types import Duration, Instant, NodeId
 def sources_for(context: NodeContext, lot: Lot, node: NodeId, now: Instant) -> Sources | None:
     """Return the largest blobs of a shard, each with its best holders besides the origin.
 
+    A small blob is included only if the node has no route to its origin.
+
     Args:
         context: The context of the job's coordinator.
         node: The node that is offered the shard.
 
     Returns:
-        None if no large blob has another holder, or if the node's release ignores sources.
+        None if no such blob has another holder, or if the node's release ignores sources.
     """
     router = context.router
     me = context.me
     sources: list[Source] = []
     for blob in sorted(needed_blobs(router, lot, node), key=lambda blob: -blob.size_bytes):
-        if blob.size_bytes <= PUSHED_BYTES_MAX or len(sources) >= SOURCED_BLOBS_MAX:
+        if len(sources) >= SOURCED_BLOBS_MAX:
             break
         known = context.blob_holders.of(blob.cid)
+        if blob.size_bytes <= PUSHED_BYTES_MAX and not (
+            known and blob.origin and blob.origin not in router.delays_from(node, now)
+        ):
+            continue
         if peers := usable_peers(router, known, blob.origin or me, node):
             best = _best_first(router, peers, node, router.delays_from(node, now))[:HOLDERS_MAX]
             sources += [Source(cid, tuple(best)) for cid in blob.parts or (blob.cid,) if best]
