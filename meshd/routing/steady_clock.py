@@ -62,9 +62,9 @@ class ClockRow(msgspec.Struct, frozen=True, array_like=True):
     counted_ns: Duration = 0
     """The downtime that has been counted since the date was last known to be right."""
     excess_ns: Duration = 0
-    """The counted downtime that a later correction of the date has put in doubt."""
+    """The counted time that may not have passed: small steps, or downtime before a correction."""
     excess_until: Instant = 0
-    """The steady time of that correction. Earlier stamps may seem too old by `excess_ns`."""
+    """The steady time of that step or correction. Earlier stamps may seem `excess_ns` too old."""
     witnessed: tuple[_Offset, ...] = ()
     """The recent offsets at which a neighbour's clock has agreed with mission time."""
     jumped_at: Instant = 0
@@ -199,9 +199,17 @@ class SteadyClock:
                 self._settle(now)
 
     def on_step(self, by_ns: Duration, now: Instant) -> None:
-        """Leave out a step of mission time, unless it is within the tolerance of clocks."""
+        """Leave out a step of mission time, unless it is within the tolerance of clocks.
+
+        A smaller step counts as time that has passed, so it makes earlier stamps seem too old.
+        """
         if by_ns > CORRECTION_MAX_NS:
             self._jump(by_ns, now)
+            return
+        row = self._row
+        # Small steps add up, but only from one end of the tolerance to the other.
+        excess_ns = max(row.excess_ns, min(row.excess_ns + by_ns, 2 * CORRECTION_MAX_NS))
+        self._row = replace(row, excess_ns=excess_ns, excess_until=self.read(now))
 
     def on_neighbour(self, ahead_ns: Duration, now: Instant) -> None:
         """Take note that mission time was measured to be `ahead_ns` ahead of a neighbour's."""

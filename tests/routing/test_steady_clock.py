@@ -69,9 +69,23 @@ def test_without_a_jump_it_is_mission_time_over_downtime_sleep_and_small_steps()
     computer = Computer()
     computer.reboot(0, DOWNTIME_MAX_NS)
     computer.run(90 * DAY)
+    assert computer.clock.latest(T0) == T0
     computer.set(MINUTE)
     assert computer.steady == computer.now == computer.clock.earliest(computer.now)
-    assert computer.clock.latest(T0) == computer.clock.mission_time(T0) == T0
+    assert computer.clock.mission_time(T0) == T0
+
+
+def test_small_steps_make_no_earlier_stamp_seem_older_than_it_is() -> None:
+    computer = Computer(-50 * SECOND)
+    stamp = computer.steady
+    computer.set(-20 * SECOND)
+    computer.set(0)
+    computer.reboot(0)
+    assert computer.clock.latest(stamp) == T0
+    assert computer.clock.latest(computer.steady) == computer.true
+    for minutes in range(1, 10):
+        computer.set(minutes * MINUTE)
+    assert computer.clock.latest(stamp) == stamp + 2 * clocks.CORRECTION_MAX_NS
 
 
 def test_it_waits_for_a_date_that_is_a_few_seconds_behind() -> None:

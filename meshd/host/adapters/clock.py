@@ -29,6 +29,9 @@ SLEW_MAX_NS = MINUTE
 Other nodes reject statements whose timestamps are further in the future than this.
 """
 
+STEP_MIN_NS = SECOND
+"""Size above which a forward step of UTC is reported to the node."""
+
 
 def monotonic_with_sleep_ns() -> int:
     """Return monotonic time in nanoseconds, including time spent suspended, on Linux and macOS.
@@ -43,7 +46,7 @@ class MissionClock:
 
     With no epoch and a speed of 1, the clock follows UTC. It follows a forward step at once, and
     absorbs a backward step by running at half speed until UTC has caught up. It does not follow a
-    backward step larger than `SLEW_MAX_NS`, which `is_lost` reports. `stepped_ns` tells a large
+    backward step larger than `SLEW_MAX_NS`, which `is_lost` reports. `stepped_ns` tells a
     forward step from time that has passed, also in sleep.
 
     With any other setting, UTC is read once and real time then advances with the monotonic clock.
@@ -94,7 +97,7 @@ class MissionClock:
         real = self._last_real + passed_ns
         if self.follows_utc:
             utc = self._time_ns()
-            if utc - real > SLEW_MAX_NS:
+            if utc - real > STEP_MIN_NS:
                 # The process may have been stopped between the two readings.
                 self._stepped_ns += max(0, utc - real - (self._monotonic_ns() - monotonic))
             if real - utc <= SLEW_MAX_NS:
@@ -104,7 +107,7 @@ class MissionClock:
         return real
 
     def stepped_ns(self) -> Duration:
-        """Return the sum of all forward steps over `SLEW_MAX_NS`, up to the latest reading."""
+        """Return the sum of all forward steps over `STEP_MIN_NS`, up to the latest reading."""
         return self._stepped_ns
 
     def ahead_ns(self) -> Duration:

@@ -58,6 +58,8 @@ def test_a_step_forward_is_told_from_sleep() -> None:
     oscillator.run(72 * HOUR)
     oscillator.utc += HOUR
     assert (mission.now(), mission.stepped_ns()) == (UTC_2026 + 73 * HOUR, HOUR)
+    oscillator.utc += 5 * SECOND
+    assert (mission.now(), mission.stepped_ns()) == (oscillator.utc, HOUR + 5 * SECOND)
 
 
 def test_a_large_step_back_does_not_change_mission_time() -> None:
