@@ -22,7 +22,7 @@ JS := tests/interop/node_modules/.package-lock.json
 MERMAID := build/mermaid/mermaid.min.js
 MERMAID_VERSION := 11.17.2
 
-.PHONY: help setup install uninstall run test test-long test-extended test-macos check check-style check-types bench sim lock clean swarm mutants soak long interop docs page pictures
+.PHONY: help setup install uninstall run test test-long test-extended test-macos check check-style check-types bench sim lock clean swarm lasting mutants soak long interop docs page pictures
 
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -110,6 +110,9 @@ ifdef SEEDS
 else
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.swarm --minutes $(MINUTES) $(ARGS)
 endif
+
+lasting: setup ## Compare each feature under lasting faults with healthy and dead nodes (ARGS='service:*')
+	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.instants.lasting $(ARGS)
 
 mutants: setup ## Check that the swarm catches every planted bug within 200 seeds
 	$(BIN)/python -m tests.mutants --seeds 200

@@ -54,6 +54,7 @@ def all_steps(renews: bool) -> list[Step]:
     steps = [*_extended_tests(), lower_bounds, *_random_scenarios(), *_experiments(renews)]
     for name in SWEPT_SCENARIOS:
         steps.append(Step(f"instants-{name}", (sys.executable, "-m", "tests.instants", name)))
+    steps.append(Step("lasting-faults", (sys.executable, "-m", "tests.instants.lasting")))
     for name in raft_searches.LARGE:
         steps.append(Step(f"raft-{name}", (sys.executable, "-m", raft_searches.__name__, name)))
     return sorted(steps, key=lambda step: (step.alone, step.name not in LONGEST))

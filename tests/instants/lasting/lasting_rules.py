@@ -1,0 +1,141 @@
+"""The two rules of the comparison, and the exceptions that the manual makes to them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from tests.instants.lasting.lasting_axes import FEATURES
+from tests.instants.lasting.lasting_cells import Cell
+from tests.instants.lasting.lasting_runs import Ending, run_cell
+
+SAME_OUTCOME = "a temporary fault changes no outcome"
+NO_WORSE_THAN_DEAD = "an impaired node is no worse than a dead one"
+
+SUCCESSES = {"completed", "served", "answered", "ok"}
+"""The states in which work must end without a fault, for a comparison to mean anything."""
+
+SLACK_S = 90
+"""Time by which work may end later than beside a dead node, whose silence is noticed sooner."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A cell that breaks a rule, with the ending of the control run that shows it."""
+
+    cell: Cell
+    rule: str
+    ending: Ending
+    control: Ending
+
+    def __str__(self) -> str:
+        control = self.cell.healthy if self.rule == SAME_OUTCOME else self.cell.dead
+        return f'breaks "{self.rule}": {self.ending}, but {control} has {self.control}'
+
+    @property
+    def exemption(self) -> Exemption | None:
+        """The exception in the manual that allows this difference, if there is one."""
+        matching = (each for each in EXEMPTIONS if each.rule == self.rule and each.applies(self))
+        return next(matching, None)
+
+
+@dataclass(frozen=True, slots=True)
+class Exemption:
+    """An exception to one rule."""
+
+    name: str
+    rule: str
+    quote: str
+    """The words of `docs/guide/promises.md` that make the exception."""
+    example: str
+    """A cell that needs the exception. A test fails once it no longer does."""
+    applies: Callable[[Difference], bool]
+
+
+def _is_sink_full(difference: Difference) -> bool:
+    cell = difference.cell
+    jobs = (each for each in FEATURES[cell.feature].timeline if each["do"] == "submit")
+    return cell.fault == "full" and any(job["to"] == cell.victim for job in jobs)
+
+
+def _waits_for_room(difference: Difference) -> bool:
+    """Return whether a standing job is late by a backoff, where a dead node had stalled it too."""
+    cell = difference.cell
+    is_stalled = difference.control.at_s >= cell.fault_end_s
+    return (cell.feature, cell.fault) == ("standing", "full") and is_stalled
+
+
+def _has_client_crashed(difference: Difference) -> bool:
+    cell = difference.cell
+    is_crash = (cell.feature, cell.fault, cell.victim) == ("model", "dead", "a")
+    return is_crash and set(difference.ending.states) <= {"answered", "source-down"}
+
+
+def _is_refused(difference: Difference) -> bool:
+    """Return whether a job was refused for lack of c, its only worker or the holder of its file."""
+    cell = difference.cell
+    refusals = {
+        ("gather", "drained", "c"): ("refused no-candidates", "refused unknown-job"),
+        ("files", "dead", "c"): ("refused no-such-files",),
+    }
+    return difference.ending.states == refusals.get((cell.feature, cell.fault, cell.victim))
+
+
+EXEMPTIONS = (
+    Exemption(
+        "refused",
+        SAME_OUTCOME,
+        "A new job can be refused: with `no-candidates` if the nodes that it needs are drained, and"
+        " with `no-such-files` if the holder of its files cannot list them.",
+        "gather:ring:drained:c:before:15m",
+        _is_refused,
+    ),
+    Exemption(
+        "full-sink",
+        NO_WORSE_THAN_DEAD,
+        "A job waits for a sink whose store is full, whereas it replaces a dead sink.",
+        "copies:passes:full:a:during:15m",
+        _is_sink_full,
+    ),
+    Exemption(
+        "room-backoff",
+        NO_WORSE_THAN_DEAD,
+        "A standing job retries a full store with backoff, so it can resume later than it would"
+        " after a restart.",
+        "standing:ring:full:b:during:15m",
+        _waits_for_room,
+    ),
+    Exemption(
+        "crashed-client",
+        SAME_OUTCOME,
+        "A request to a served model fails if the client's own daemon crashes",
+        "model:ring:dead:a:during:15m",
+        _has_client_crashed,
+    ),
+)
+
+
+class Comparison:
+    """Judges cells by their control runs, each of which is made once and only if it is needed."""
+
+    def __init__(self) -> None:
+        self.endings: dict[Cell, Ending] = {}
+
+    def difference(self, cell: Cell) -> Difference | None:
+        """Run a cell, and return how it breaks a rule, or None if it keeps both."""
+        healthy = self._ending(cell.healthy)
+        assert healthy.states and set(healthy.states) <= SUCCESSES, f"{cell.healthy}: {healthy}"
+        ending = self._ending(cell)
+        if ending.states != healthy.states:
+            return Difference(cell, SAME_OUTCOME, ending, healthy)
+        if ending.at_s <= healthy.at_s + SLACK_S:
+            return None
+        dead = self._ending(cell.dead)
+        if dead.states == healthy.states and ending.at_s > dead.at_s + SLACK_S:
+            return Difference(cell, NO_WORSE_THAN_DEAD, ending, dead)
+        return None
+
+    def _ending(self, cell: Cell) -> Ending:
+        if cell not in self.endings:
+            self.endings[cell], _ = run_cell(cell)
+        return self.endings[cell]
