@@ -25,9 +25,6 @@ from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 HOLDER_GONE = "holder-gone"
 """The code of a shard whose published input is only on nodes that are gone."""
 
-RETURN_NS = 5 * MINUTE
-"""Time for which shards wait for the only holder of their input after it is found to be gone."""
-
 REVIEW_MIN_NS = 2 * SECOND
 """Shortest delay before a shard's missing holder is looked for again."""
 

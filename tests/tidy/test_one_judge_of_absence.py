@@ -1,0 +1,30 @@
+"""Sinks, inputs, second copies and services ask `Absences` about a node, and read no verdict."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from source_files import ROOT, name_of, text_of
+
+CALLERS = (
+    "coordinator/sink_failover.py",
+    "coordinator/held_inputs.py",
+    "publications.py",
+    "outputs/*.py",
+    "services.py",
+    "guarded/services.py",
+)
+"""Patterns of the files in `meshd/scheduler/jobs` that wait for absent nodes."""
+
+VERDICT = re.compile(
+    r"\.(?:is_gone|gone|suspects|verdicts?|is_retired|is_stranded|is_intermittent|awaits_pass)\b"
+)
+"""The attributes through which code can judge a node's absence for itself."""
+
+
+@pytest.mark.parametrize("pattern", CALLERS)
+def test_a_caller_reads_no_verdict(pattern: str) -> None:
+    paths = sorted((ROOT / "meshd/scheduler/jobs").glob(pattern))
+    assert paths
+    assert not [(name_of(path), use) for path in paths for use in VERDICT.findall(text_of(path))]
