@@ -377,7 +377,8 @@ def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]
     import networkx as nx
 
     source = simulator.host(name)
-    ends = _stations(simulator) - {name}
+    drained = {each for each in names if simulator.host(each).running.is_drained}
+    ends = (_stations(simulator) | drained) - {name}
 
     def weight(here: str, there: str, edge: dict[str, Duration]) -> Duration | None:
         return None if here in ends or edge["ending"] else edge["delay"]
