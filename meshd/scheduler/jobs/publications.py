@@ -337,7 +337,8 @@ class Publications(DeadlineReporter):
     def _is_foreign(self, leader: NodeId, request: PublishOutputs) -> bool:
         """Return whether a job is another operator's, by this node's record of it or its leader.
 
-        Another operator's leader is not believed if it calls a job this operator's.
+        Another operator's leader is not believed if it calls a job this operator's, unless it is
+        known as a guardian. An earlier publication still shows that once the replica is dismissed.
         """
         scheduler = self._scheduler
         ownership = scheduler.ownership
@@ -346,6 +347,10 @@ class Publications(DeadlineReporter):
             return False
         if request.owner not in (None, own):
             return True
+        earlier = self.unsettled.get((ShardOutputs(request.job, request.result, self._me), 0))
+        files = earlier.files if earlier and leader in earlier.guardians else ()
+        if any(self._files.get(f.name) == f and self._files.is_own(f.name) for f in files):
+            return False
         replica = scheduler.replicator.replicas.get(request.job)
         if replica is not None and replica.home and leader in replica.raft.others:
             return not ownership.has_say(self._me, replica.home, request.owner)

@@ -13,8 +13,10 @@ from meshd.network.files import published
 from meshd.scheduler.jobs import removal_log
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.sink import result_retention, sink
 from meshd.scheduler.jobs.states import JobStatus
+from protocols.files import PublishOutputs
 from protocols.job import Requester
 from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND
@@ -230,6 +232,17 @@ def test_their_outputs_stay_theirs_when_our_guardian_has_taken_the_job_over():
     world.run_for(50 * SECOND)
     assert status_at(world, "a", job) is JobStatus.COMPLETED
     assert list(map(world.node("a").files.is_own, own(world, "a"))) == [False]
+
+
+def test_our_outputs_stay_ours_under_their_leader_once_our_replica_is_gone(monkeypatch):
+    monkeypatch.setattr(Publications, "_answer", lambda *_: None)
+    world = shared()
+    job = short_job(world, "a", "x", publish="p")
+    node = world.node("a")
+    monkeypatch.setattr(node.scheduler.replicator, "replicas", {})
+    for shard, is_foreign in ((0, False), (1, True)):  # Only shard 0 was published here.
+        request = PublishOutputs(job, shard, 2, shard, 1)
+        assert node.publications._is_foreign(world.host("b").id, request) is is_foreign
 
 
 def test_a_file_that_an_earlier_release_has_replaced_is_ours():
