@@ -8,6 +8,7 @@ from typing import NamedTuple
 from pytest import MonkeyPatch
 
 from meshd.routing import router
+from meshd.scheduler.jobs import publications
 from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause
 from meshd.scheduler.jobs.services import TurnDriver
 from tests.instants.lasting.lasting_rules import NO_WORSE_THAN_DEAD, SAME_OUTCOME
@@ -29,6 +30,10 @@ def fetch_timeout_costs_a_retry(patch: MonkeyPatch) -> None:
     patch.setitem(SETBACKS, Cause.TRANSIENT, SETBACKS[Cause.RUN_FAILED])
 
 
+def absent_second_holder_costs_a_retry(patch: MonkeyPatch) -> None:
+    patch.setattr(publications, "HOLDER_GONE", "no-second-holder")
+
+
 def service_stays_on_a_failing_node(patch: MonkeyPatch) -> None:
     original = TurnDriver._stays
 
@@ -42,5 +47,6 @@ def service_stays_on_a_failing_node(patch: MonkeyPatch) -> None:
 BUGS = (
     Bug(predictions_cross_drained_nodes, "plain:passes:drained:d:before:15m", NO_WORSE_THAN_DEAD),
     Bug(fetch_timeout_costs_a_retry, "files:line:dead:d:before:15m", SAME_OUTCOME),
+    Bug(absent_second_holder_costs_a_retry, "operators:line:isolated:c:before:15m", SAME_OUTCOME),
     Bug(service_stays_on_a_failing_node, "service:ring:full:c:before:15m", NO_WORSE_THAN_DEAD),
 )

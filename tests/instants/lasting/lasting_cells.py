@@ -50,7 +50,7 @@ MODEL_CELLS = (
 LONG_CELLS = (
     "plain:line:dead:b:before:2h",
     "sink:line:full:d:before:2h",
-    "stages:line:cut:ab:during:2h",
+    "stages:line:cut:ab:before:2h",
     "verified:line:dead:b:during:2h",
     "copies:line:dead:b:during:2h",
     "operators:line:dead:c:before:2h",

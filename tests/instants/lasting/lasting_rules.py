@@ -65,6 +65,14 @@ def _waits_for_room(difference: Difference) -> bool:
     return (cell.feature, cell.fault) == ("standing", "full") and is_stalled
 
 
+def _waits_for_copy(difference: Difference) -> bool:
+    """Return whether a job ends within one backoff after its only second holder has recovered."""
+    cell = difference.cell
+    is_refusing = cell.feature in ("copies", "operators") and cell.fault in ("drained", "full")
+    is_stalled = difference.control.at_s >= cell.fault_end_s
+    return is_refusing and is_stalled and difference.ending.at_s <= difference.control.at_s + 120
+
+
 def _has_client_crashed(difference: Difference) -> bool:
     cell = difference.cell
     is_crash = (cell.feature, cell.fault, cell.victim) == ("model", "dead", "a")
@@ -104,6 +112,14 @@ EXEMPTIONS = (
         " after a restart.",
         "standing:ring:full:b:during:15m",
         _waits_for_room,
+    ),
+    Exemption(
+        "copy-backoff",
+        NO_WORSE_THAN_DEAD,
+        "If the only node for a second copy is drained or full, it is asked again with backoff, so"
+        " the job can resume up to two minutes later than after a restart.",
+        "operators:line:drained:c:before:15m",
+        _waits_for_copy,
     ),
     Exemption(
         "crashed-client",

@@ -33,6 +33,7 @@ def test_a_cell_of_ci_catches_each_planted_bug(bug, monkeypatch, capsys):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("exemption", EXEMPTIONS, ids=lambda each: each.name)
 def test_each_exception_is_still_needed_and_its_use_is_counted(exemption, capsys):
     assert main([exemption.example]) == 0
