@@ -1,8 +1,9 @@
-"""Write barriers that keep retransmitted Raft messages behind the commit of their state.
+"""Write barriers that keep Raft messages behind the commit of their state.
 
 A driver delays a message only until the rows of its own event are on disk. A retransmission has no
-rows, and neither has the reply to it, so both could overtake a commit on a stalled disk. Commits
-are ordered, so rewriting the `HardState` makes such a message wait for all earlier ones.
+rows, and neither has the reply to it, or an append to a follower that has just caught up. Each
+could overtake a commit on a stalled disk, although the quorum counts that disk. Commits are
+ordered, so rewriting the `HardState` makes such a message wait for all earlier ones.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ def write_barrier(raft: RaftNode) -> RaftOutput:
     return RaftOutput({HEAD_KEY: msgpack.encode(shortened(raft.hard_state))})
 
 
-def with_timer_barrier(raft: RaftNode, output: RaftOutput) -> RaftOutput:
-    """Add a barrier to a timer's output if it sends a state that no follower has acknowledged."""
-    if not (output.messages and raft.is_leader):
+def with_append_barrier(raft: RaftNode, output: RaftOutput) -> RaftOutput:
+    """Add a barrier to an output if it sends a state that no follower has acknowledged."""
+    if output.rows or not (output.messages and raft.is_leader):
         return output
     is_proven = any(each.matched == raft.hard_state.held for each in raft.followers.values())
     return output if is_proven else output.merge(write_barrier(raft))

@@ -85,6 +85,22 @@ def test_a_retransmission_does_not_count_disks_that_have_yet_to_commit_the_job()
     assert durability(world, job).is_safe
 
 
+@pytest.mark.long
+def test_no_follower_gets_a_state_that_its_leader_has_yet_to_store():
+    """The first reply to one state starts the next, which the second reply then asks for."""
+    world = full_mesh()
+    seed_guardians(world)
+    world._commit_ns = 200 * MILLISECOND
+    shards = tuple(ShardSpec(command=(str(number),)) for number in range(24))
+    job = submit(world, "a", "x", replace(spec_of(world, "b", estimate_s=0.3), shards=shards))
+    for _ in range(1_000):
+        world.run_for(20 * MILLISECOND)
+        stored = raft_state_in(world.host("a").rows, job).held
+        replicas = [world.node(name).scheduler.replicator.replicas.get(job) for name in "bc"]
+        assert all(each.raft.hard_state.held <= stored for each in replicas if each)
+    assert status_at(world, "a", job) is JobStatus.COMPLETED
+
+
 def job_that_c_has_missed(world, strict_s=0):
     """Let a and b commit a job of which c is a member, although c is cut off."""
     seed_guardians(world)

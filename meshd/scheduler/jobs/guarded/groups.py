@@ -36,7 +36,7 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.replication.admission import is_forming
-from meshd.scheduler.replication.barriers import with_reply_barrier, with_timer_barrier
+from meshd.scheduler.replication.barriers import with_append_barrier, with_reply_barrier
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS
 from meshd.scheduler.replication.register import REGISTER_KEY
@@ -197,7 +197,7 @@ class ServiceGroups:
                 continue
             if group.fetch_at is not None and group.fetch_at <= now:
                 group.fetch_at = None
-            effects += self._after(group, with_timer_barrier(group.raft, group.raft.wake(now)), now)
+            effects += self._after(group, group.raft.wake(now), now)
         return effects
 
     # --- one group ------------------------------------------------------------------------------
@@ -229,6 +229,7 @@ class ServiceGroups:
             output = output.merge(group.membership.update(raft, find, now))
             effects += [*group.read_rows(), *self._search(group, now)]
         self._context.holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
+        output = with_append_barrier(raft, output)
         effects += [Persist(row_key(group.id, key), value) for key, value in output.rows.items()]
         effects += [self._send(group, node, message, now) for node, message in output.messages]
         if group.pointer is not None:

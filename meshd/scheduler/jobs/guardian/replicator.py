@@ -521,8 +521,7 @@ class JobReplicator:
             replica = self.live[name]
             if replica.fetch_at is not None and replica.fetch_at <= now:
                 effects += replica.fetch(self._me)
-            output = barriers.with_timer_barrier(replica.raft, replica.raft.wake(now))
-            effects += self._after(name, replica, output, now)
+            effects += self._after(name, replica, replica.raft.wake(now), now)
             if replica.lapses_at <= now and name in self.live:
                 effects += self._lapse(name, replica)
         return effects
@@ -596,7 +595,7 @@ class JobReplicator:
     ) -> list[Effect]:
         """Turn a Raft call's output into effects, then update blobs, events and membership."""
         raft = replica.raft
-        effects = self._effects(name, output, now)
+        effects = self._effects(name, barriers.with_append_barrier(raft, output), now)
         if replica.checkpoints or replica.arriving:
             replica.drop_checkpoints(results_in(output.rows))
         if raft.is_job_ended:
