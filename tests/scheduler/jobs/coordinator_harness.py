@@ -109,7 +109,7 @@ def lone_coordinator(router: Router, loads: LoadTable, rng: Random) -> JobCoordi
         context,
         loads=loads,
         rng=rng,
-        replicator=LoneReplicator(context, loads, lambda job: None, Random(0)),
+        replicator=LoneReplicator(context, loads, lambda job: None, Random(0), lambda cid: None),
         is_revoked=trust.is_revoked,
         damage=Damage(me, Blobs(context).repairs),
         ownership=Ownership(me, trust),
