@@ -27,14 +27,13 @@ SHARDS = 4
 """Number of shards in each job. It exceeds the number of nodes, so some shards are queued."""
 
 RECENT_JOBS = 4
-"""Number of ended jobs that an upgraded daemon keeps in memory here, instead of a thousand."""
+"""Number of ended jobs that a daemon keeps in memory here, instead of a thousand."""
 
 EARLY_ARCHIVING = f"""
-import contextlib, sys
+import sys
 if "up" in sys.orig_argv:
-    with contextlib.suppress(ImportError):  # Release 0.6.0 has no archive.
-        from meshd.scheduler.jobs import archive
-        archive.RECENT_JOBS_MAX = {RECENT_JOBS}
+    from meshd.scheduler.jobs import archive
+    archive.RECENT_JOBS_MAX = {RECENT_JOBS}
 """
 """The part of the daemons' `sitecustomize.py` that applies `RECENT_JOBS`."""
 
@@ -95,7 +94,6 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     try:
         for number, machine in enumerate(machines, 1):
             machine.install(released_tree(LATEST))
-            # A service of release 0.6.0 runs only on satellites.
             site = ("--constellation", "iridium", "--satellite", f"iridium-1-{number}")
             work = ("--allow-command", "--slots=2")
             machine.run("up", "--detach", "--name", machine.name, *site, *work)
@@ -186,22 +184,20 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     check_work(a, sinks)
 
     archive_jobs(a)
-    # The guide says to stop services with guardians. This user overlooks one.
-    for name in ("stopped", "overlooked"):
+    for name in ("stopped", "guarded"):
         a.start_ledger(name, "--guardians", "3")
         assert b.append(name, "before") == ["before"]
     c.run("service", "stop", "stopped")
     sinks |= roll(machines, released_tree(LATEST), RELEASES[LATEST].reported, "rollback")
     check_work(a, sinks)
     check_old_jobs(a)
-    for machine in machines:
-        assert "unknown-service" in meshd("service", "show", "overlooked", home=machine.home).err
+    assert b.append("guarded", "between") == ["before", "between"]
 
     for machine in machines:
         machine.install(ROOT)
         machine.run("restart")
         machine.await_others()
-    assert c.append("overlooked", "after") == ["before", "after"]
+    assert c.append("guarded", "after") == ["before", "between", "after"]
     assert Mesh(a.home).service("stopped")["status"] == "stopped"
     check_old_jobs(a)
     for machine in machines:
