@@ -72,13 +72,13 @@ class Patience:
     pass_ns: Duration = 0
     """The time that is allowed if only a pass can show that the node is back."""
     deadline_share: float = 0.0
-    """The part of the job's deadline that is allowed."""
+    """The part of a job's deadline that is allowed, if the job would fail without the node."""
 
 
 PATIENCE: dict[AwaitedRole, Patience] = {
     AwaitedRole.SINK: Patience(2 * MINUTE),
     AwaitedRole.INPUT_HOLDER: Patience(5 * MINUTE, pass_ns=24 * HOUR, deadline_share=0.5),
-    AwaitedRole.OUTPUT_HOLDER: Patience(5 * MINUTE),
+    AwaitedRole.OUTPUT_HOLDER: Patience(5 * MINUTE, deadline_share=0.5),
     AwaitedRole.SECOND_HOLDER: Patience(2 * MINUTE),
     AwaitedRole.SERVICE_HOST: Patience(MINUTE),
 }

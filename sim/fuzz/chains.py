@@ -34,8 +34,8 @@ FAULTS_END_S = 120
 LOSS_RECOVERY_S = 900
 """Time for recovery if a node loses its files, since shards and copies first wait for it."""
 
-FOLLOWER_DEADLINE_S = 800.0
-"""Deadline of a following job. It awaits a dead holder for half of it, within `LOSS_RECOVERY_S`."""
+DEADLINE_S = 800.0
+"""Deadline of each job. It awaits a dead holder for half of it, within `LOSS_RECOVERY_S`."""
 
 BRIEF_FAULTS: dict[str, type[Kill | Outage | Pause]] = {
     "crash": Kill,
@@ -134,7 +134,7 @@ class ChainScenario:
             at=format_seconds(SUBMIT_S),
             shards=rng.randint(2, len(self._names) + 1),
             estimate_s=round(rng.uniform(3, 6), 2),
-            deadline_s=3_600.0,
+            deadline_s=DEADLINE_S,
             guardians=rng.choice((1, 3, 3, 3)),
             varying=rng.random() < 0.7,
             publish="first",
@@ -152,7 +152,7 @@ class ChainScenario:
             varying=rng.random() < 0.25,
         )
         follower = Submit(
-            source=first.source, sink=first.sink, estimate_s=0.5, deadline_s=FOLLOWER_DEADLINE_S
+            source=first.source, sink=first.sink, estimate_s=0.5, deadline_s=DEADLINE_S
         )
         middle = replace(follower, name="middle 0", outputs_of=first.name, publish="middle")
         last = replace(follower, name="last 0", outputs_of=middle.name, takes="all")

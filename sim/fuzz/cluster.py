@@ -18,6 +18,9 @@ CLUSTER_FIRST_SEED = 1_000_000
 MEMORY_MB = 4_000
 """The memory of every node that has no more, which is the most that a shard reserves."""
 
+PUBLISHING_DEADLINE_S = 800.0
+"""Deadline of a job whose outputs may be lost, since it awaits a dead maker for half of it."""
+
 UNPAIRED_DEADLINE_S = 60.0
 """Deadline of a job that may wait for a destroyed second holder, so that it ends within the run."""
 
@@ -46,6 +49,10 @@ def with_cluster(
         for number in range(rng.randint(2, 5))
     ]
     survivors = _survivors(scenario, names)
+    if len(survivors) < len(names):
+        jobs = [
+            replace(job, deadline_s=PUBLISHING_DEADLINE_S) if job.publish else job for job in jobs
+        ]
     # The operators certify the nodes in turn, and both copies must stay with one operator.
     operators = {names.index(name) % max(1, scenario.node.operators) for name in survivors}
     if len(operators) == len(survivors) < len(names):

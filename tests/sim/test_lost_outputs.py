@@ -8,6 +8,7 @@ import pytest
 from msgspec import UNSET
 
 from meshd.core import FileRemoved, JobForgotten, JobInspected, JobRetried
+from meshd.daemon.handlers.job_diagnosis import diagnose_outputs
 from meshd.network.files.listings import FileListings
 from meshd.node.output_survey import known_files
 from meshd.scheduler.jobs import archive
@@ -140,13 +141,26 @@ def test_a_holder_discards_its_superseded_outputs_of_an_archived_job(monkeypatch
 @pytest.mark.parametrize(("copies", "code"), [(1, "outputs-lost"), (2, "")])
 @pytest.mark.parametrize("fault", ["wipe", "destroy"])
 def test_a_job_whose_maker_is_lost_completes_only_with_a_second_copy(fault, copies, code):
-    world, job = started(on="bc", shards=6, publish_copies=copies)
+    world, job = started(on="bc", shards=6, publish_copies=copies, deadline_s=800.0)
     getattr(world, fault)("b")
     world.restart("b")
     world.run_while(lambda: not world.job(job).row.ended_at, world.now + 8 * MINUTE)
     assert world.job(job).row.ended_at and world.job(job).row.code == code
     assert bool(retry(world, job)) == bool(code)
     assert len({name for node in holders(world) for name in own(world, node)}) == 6
+
+
+@pytest.mark.parametrize(("fault", "code"), [("kill", ""), ("wipe", "outputs-lost")])
+def test_a_job_awaits_a_maker_that_takes_long_to_restart_and_then_asks_it(fault, code):
+    world, job = started(on="bc", shards=6)
+    getattr(world, fault)("b")
+    world.run_for(7 * MINUTE)
+    reason = diagnose_outputs(world.job(job), world.node("a").router.directory)
+    assert not world.job(job).row.ended_at and "are on b, which" in reason
+    world.restart("b")
+    world.run_for(2 * MINUTE)
+    row = world.job(job).row
+    assert row.ended_at and row.code == code and not row.warnings
 
 
 def test_an_output_that_is_removed_on_purpose_does_not_fail_its_running_job():

@@ -7,7 +7,7 @@ from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistory
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id
-from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
+from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST, makers_of
 from meshd.scheduler.jobs.source_names import describe_input, held_inputs_of
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ShardRow
 from protocols.job import DISPLACED, PREEMPTED, Input
@@ -83,6 +83,19 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
         for held in held_inputs_of(shard):
             if trouble := _input_trouble(row, held, directory):
                 return f"{describe_input(view.row, index, held.cid)} {trouble}"
+    return ""
+
+
+def diagnose_outputs(view: JobView, directory: Directory) -> str:
+    """Return which absent node keeps a job with all its results from completing, or ""."""
+    if view.row.status is not JobStatus.RUNNING and view.row.code != "deadline":
+        return ""
+    if any(view.rows[shard].phase is not Phase.DELIVERED for shard in view.result_shards):
+        return ""
+    for shard, maker in makers_of(view).items():
+        if directory.is_gone(maker):
+            place = f"{directory.name_of(maker)}, which {directory.describe_absence(maker)}"
+            return f"the published outputs of shard {shard} are on {place}"
     return ""
 
 

@@ -15,7 +15,7 @@ from meshd.base.names import some_names
 from meshd.core import Effect, FilesWanted
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
-from meshd.routing.availability import PATIENCE, AwaitedRole, Reachability
+from meshd.routing.availability import AwaitedRole, Reachability
 from meshd.scheduler.jobs.attempts import first_id, output_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.outputs.census import (
@@ -28,7 +28,7 @@ from meshd.scheduler.jobs.states import OUTPUTS_UNCONFIRMED, JobView, Phase, Sha
 from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.job import AskKept, JobMessage, ShardsKept
-from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId
 
 OUTPUTS_LOST = "outputs-lost"
 """The code of a job some of whose published outputs were lost before it could complete."""
@@ -62,6 +62,8 @@ class _Inquiry:
     repeat_at: Instant = 0
     lost_sinks: int = 0
     is_logged: bool = False
+    missed: set[NodeId] = field(default_factory=set)
+    """The absent makers whose outputs were missing at the last look."""
 
     def lacks(self, node: NodeId, shard: int) -> bool:
         """Return whether a node has answered that it keeps nothing of a shard."""
@@ -147,15 +149,15 @@ class LossDetector:
     def call_roll(self, job: ActiveJob, now: Instant) -> list[Effect] | None:
         """Return None if a job with all its listings may complete, or else the effects of waiting.
 
-        The job is made to fail once outputs have been missing for as long as a reboot takes.
+        The job is made to fail once outputs have been missing for as long as `PATIENCE` allows.
         """
         steady = self._router.steady.read(now)
         stretch = self._router.pace.stretch
-        call = self._roll_call_of(job, steady)
-        waited_ns = steady - call.since
-        makers = _makers(job.view())
+        makers = makers_of(job.view())
         nodes = sorted(set(makers.values()))
         lost = {node for node in nodes if self._absences.is_presumed_lost(node, now)}
+        call = self._roll_call_of(job, lost, steady)
+        waited_ns = steady - call.since
         unheard = [node for node in nodes if node not in lost and node not in call.kept]
         silent = [node for node in unheard if self._owes_answer(node, now)]
         missing = self._missing(job, makers, lost, now)
@@ -167,21 +169,34 @@ class LossDetector:
             call.is_logged = True
             text = "[its published outputs are missing; the job fails unless they reappear]\n"
             job.log.add(now, missing[0], makers[missing[0]], text)
-        is_final = job.row.spec.publish_copies != 2 and any(makers[i] not in lost for i in missing)
-        patience_ns = stretch(PATIENCE[AwaitedRole.OUTPUT_HOLDER].restart_ns)
-        if is_final or (missing and waited_ns >= patience_ns):
+        lacking = {makers[shard] for shard in missing}
+        call.missed = lacking & lost
+        if any(waited_ns >= self._wait_ns(job, node, now) for node in lacking):
             job.fail(OUTPUTS_LOST)
             del self._roll_calls[job.name]
             return []
         effects: list[Effect] = []
         if steady >= call.repeat_at:
-            call.repeat_at = steady + max(stretch(SECOND), waited_ns // 8)
+            call.repeat_at = steady + max(stretch(SECOND), min(waited_ns // 8, ROLL_CALL_NS))
             call.asked.update(silent)
             question = AskKept(job.name, call.since, output_folder(job.name, job.row))
             effects += [self._courier.send(node, question, now) for node in silent]
             effects += [FilesWanted(follow=False)] if missing else []
         job.await_makers(now + call.repeat_at - steady)
         return effects
+
+    def _wait_ns(self, job: ActiveJob, maker: NodeId, now: Instant) -> Duration:
+        """Return how long a job waits for a maker's missing outputs.
+
+        An absent maker may return with them. If it has answered without them, only a second copy
+        can turn up.
+        """
+        spec = job.row.spec
+        is_absent = self._absences.is_presumed_lost(maker, now)
+        if not is_absent and spec.publish_copies != 2:
+            return 0
+        deadline_ns = round(spec.deadline_s * SECOND) if is_absent else 0
+        return self._absences.patience_ns(AwaitedRole.OUTPUT_HOLDER, maker, now, deadline_ns)
 
     def _warn_of_unheard(self, job: ActiveJob, unheard: list[NodeId], now: Instant) -> None:
         """Name the makers that may have died unnoticed with the only copies of their outputs."""
@@ -195,10 +210,14 @@ class LossDetector:
                 "are present, and `meshd job retry` makes lost ones again",
             )
 
-    def _roll_call_of(self, job: ActiveJob, steady: Instant) -> _Inquiry:
-        """Return a job's roll call. A new one begins if its shards ran again for a new sink."""
+    def _roll_call_of(self, job: ActiveJob, lost: set[NodeId], steady: Instant) -> _Inquiry:
+        """Return a job's roll call, given the makers that are absent now.
+
+        A new one begins if the shards ran again for a new sink, or if an awaited maker is back,
+        because it may have lost its disk meanwhile.
+        """
         call = self._roll_calls.get(job.name)
-        if call is None or call.lost_sinks != len(job.row.sinks):
+        if call is None or call.lost_sinks != len(job.row.sinks) or call.missed - lost:
             running = self._scheduler.coordinator.store.running
             self._roll_calls = {name: c for name, c in self._roll_calls.items() if name in running}
             call = self._roll_calls[job.name] = _Inquiry(steady, lost_sinks=len(job.row.sinks))
@@ -236,7 +255,7 @@ class LossDetector:
         view = self._scheduler.find(job)
         if view is None:
             return []
-        makers = set(_makers(view).values()) - {self._me}
+        makers = set(makers_of(view).values()) - {self._me}
         inquiry = self._inspections.pop(job, None) or _Inquiry(self._router.steady.read(now))
         self._inspections[job] = inquiry
         in_contact = [node for node in sorted(makers) if self._is_in_contact(node, now)]
@@ -305,7 +324,7 @@ class LossDetector:
         else:
             lost = {shard for shard in delivered if inquiry.lacks(view.sink, shard)}
             unheard.update([view.sink] if delivered and view.sink not in inquiry.kept else [])
-        makers = _makers(view)
+        makers = makers_of(view)
         unlisted = self._unlisted.get(view.job, set(makers.values()) - {self._me})
         held = census.by_shard(output_folder(view.job, view.row)) if makers else {}
         for shard, maker in makers.items():
@@ -321,7 +340,7 @@ def _delivered(view: JobView) -> dict[int, ShardRow]:
     return {i: view.rows[i] for i in view.result_shards if view.rows[i].phase is Phase.DELIVERED}
 
 
-def _makers(view: JobView) -> dict[int, NodeId]:
+def makers_of(view: JobView) -> dict[int, NodeId]:
     """Return the node that has published the files of each delivered shard that has any."""
     rows = _delivered(view) if view.row.spec.publish else {}
     makers = {i: row.maker or row.holder for i, row in rows.items() if row.output != EMPTY_LISTING}
