@@ -469,7 +469,7 @@ async def retry_on_a_full_disk(mesh):
 @row("no-candidates", "is gone, such as b", "ab")
 async def retry_on_a_lost_node(mesh):
     await cancelled(mesh, placement=on(mesh, "b"))
-    mesh.patch(mesh.node("a").publications.census, "is_lost", lambda node, now: True)
+    mesh.patch(mesh.node("a").context.absences, "is_presumed_lost", lambda node, now: True)
     return await retry(mesh)
 
 
