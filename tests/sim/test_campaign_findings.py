@@ -21,6 +21,7 @@ FINDINGS = {
     "removal-at-a-replaced-origin": "A user may delete results at a sink without the job's record.",
     "removal-behind-a-paused-relay": "A retry does not await a pass once its relay is back.",
     "rollback-after-a-removal": "A job that returns without its files may fail.",
+    "removal-of-an-unfinished-attempt": "A completed retry settles an earlier attempt's outputs.",
     "follower-of-a-stuck-job": "A job may wait for one that has lost its majority.",
     "letter-under-a-shared-wrong-date": "A letter outlasts a neighbour's equal error.",
     "second-link-under-a-wrong-date": "A refused handshake leaves an older link open.",

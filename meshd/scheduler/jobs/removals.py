@@ -395,26 +395,39 @@ class JobRemovals:
     def _delete(self, job: JobId, views: list[JobView], now: Instant) -> list[Effect]:
         results = self._forget_results(job, self._homes(job, views), now)
         effects = self._recovery.forget_holders(job)
+        self._keep_publishers(views)
         for view in views:
             self._remember(view.job, view.row.home, view.row.deadline, now)
-            self._keep_publisher(view)
             effects += [*self._coordinator.forget(view.job), *self._replicator.discard(view.job)]
         return [*effects, *results]
 
-    def _keep_publisher(self, view: JobView) -> None:
-        """Keep the committed record of an ended job with `publish`, and evict the oldest ones."""
+    def _keep_publishers(self, views: list[JobView]) -> None:
+        """Keep the final records of a job's attempts if it has `publish`, and evict the oldest.
+
+        An unfinished attempt will never end now. If a retry has completed in its place, the retry's
+        record says which runs were delivered.
+        """
         kept = self.publishers
-        kept.pop(view.job, None)
-        if not view.row.spec.publish or view.row.is_restored:
+        for view in views:
+            kept.pop(view.job, None)
+        if not any(view.row.spec.publish for view in views):
             return
-        replica = self._replicator.replicas.get(view.job)
-        is_led = view.job in self._coordinator.store.jobs
-        is_committed = is_led or (replica is not None and replica.raft.is_committed)
-        if is_committed and view.row.status is not JobStatus.RUNNING:
-            kept[view.job] = view
+        for view in views:
+            if self._is_final(view):
+                kept[view.job] = view
+            elif views[-1].row.status is JobStatus.COMPLETED and self._is_final(views[-1]):
+                kept[view.job] = views[-1]
         rows = sum(len(each.rows) for each in kept.values())
         while len(kept) > PUBLISHERS_MAX or rows > PUBLISHER_ROWS_MAX:
             rows -= len(kept.pop(next(iter(kept))).rows)
+
+    def _is_final(self, view: JobView) -> bool:
+        """Return whether an attempt has ended, and this node knows its record to be committed."""
+        if view.row.is_restored or view.row.status is JobStatus.RUNNING:
+            return False
+        replica = self._replicator.replicas.get(view.job)
+        is_led = view.job in self._coordinator.store.jobs
+        return is_led or (replica is not None and replica.raft.is_committed)
 
     def _forget_results(self, job: JobId, homes: set[NodeId] | None, now: Instant) -> list[Effect]:
         """Delete a job's results from these homes, or from all, and remember their attempts."""
