@@ -12,7 +12,7 @@ from protocols.types import SECOND
 from sim.engine import repeated_bytes
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.repeated_bytes import HASHED_BYTES_MAX, RepeatedBytes, modelled_bytes
-from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.cluster import CLUSTER_FIRST_SEED, UNPAIRED_DEADLINE_S
 from sim.fuzz.generator import generate_scenario
 from sim.outcomes import shard_runs
 from sim.outcomes.outcome import Outcome, ShardRun
@@ -161,6 +161,7 @@ def test_the_chart_of_a_thousand_nodes_is_bounded():
 @pytest.mark.parametrize(
     ("seed", "keeps_a_pair"), [(1_214_819, False), (1_814_273, False), (1_249_550, True)]
 )
-def test_jobs_ask_for_two_copies_only_if_an_operator_keeps_two_nodes(seed, keeps_a_pair):
+def test_two_copy_jobs_have_a_short_deadline_unless_an_operator_keeps_two_nodes(seed, keeps_a_pair):
     jobs = generate_scenario(seed).scenario.jobs
-    assert any(job.publish_copies == 2 for job in jobs) == keeps_a_pair
+    deadlines = [job.deadline_s for job in jobs if job.publish_copies == 2]
+    assert {each > UNPAIRED_DEADLINE_S for each in deadlines} == {keeps_a_pair}
