@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import meshd  # noqa: F401 (it finds the modules of earlier releases)
 
 if TYPE_CHECKING:
+    from sim.drivers.spawned import Spawned as Spawned
     from sim.predicted_sky import PredictedSky as PredictedSky
     from sim.simulation import Simulation as Simulation
 else:
@@ -28,6 +29,10 @@ else:
             from sim.predicted_sky import PredictedSky
 
             return PredictedSky
+        if name == "Spawned":
+            from sim.drivers.spawned import Spawned
+
+            return Spawned
         if name != "Simulation":
             raise AttributeError(f"module 'sim' has no attribute {name!r}")
         from sim.simulation import Simulation

@@ -568,7 +568,11 @@ class LazyWorld(World):
             self.fleet.alive[site] = True
             if self.kept_down:
                 self.kept_down.discard(self.lattice.name_of(site))
-            if host is not None and (host.rows or host.name in self._unconfigured):
+            if host is not None and (
+                host.rows
+                or host.name in self._unconfigured
+                or host.index in self._with_applications
+            ):
                 self._start(host)
             elif host is not None:
                 host.is_dormant = True

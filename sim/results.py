@@ -64,7 +64,7 @@ _TEXTS = (
 _TIMING = "_timing"
 """Name of the temporary column that holds how each item ended, and after what time."""
 
-_LATER = ("job_times", "letters", "requests")
+_LATER = ("job_times", "letters", "requests", "client_jobs", "client_letters")
 """The tables in which a column is looked for last, so that they hide no sampled metric."""
 
 
@@ -138,7 +138,7 @@ class Results:
     each item; `jobs`, with one for each event of a job; `samples`; or a table of a study. Every row
     of a run has extra columns that identify the run: `run` (its folder), `scenario`, `driver`,
     `seed`, and one column for each key that was changed with `--set`. The rows of a study have
-    `run` and `study` instead.
+    `run` and `study` instead. The work of clients is in `client_jobs` and `client_letters`.
     """
 
     def __init__(self, folders: tuple[Path, ...], crashed: Sequence[Labels] = ()) -> None:
@@ -381,7 +381,9 @@ class Results:
             The rows that have it, and the name of the column that holds its values.
         """
         known: list[str] = []
-        for name in sorted(self.tables, key=lambda name: (name != "packets", name in _LATER)):
+        first = [name for name in self.tables if name not in _LATER]
+        later = [name for name in _LATER if name in self.tables]
+        for name in (*sorted(first, key=lambda name: name != "packets"), *later):
             frame = self.table(name)
             if name == "samples" and (frame.metric == column).any():
                 return _one_quantity(frame[frame.metric == column], by), "value"

@@ -10,7 +10,6 @@ import shlex
 from pathlib import Path
 from typing import Annotated, Any
 
-import msgspec
 import typer
 
 from meshd.base.units import parse_seconds
@@ -33,7 +32,7 @@ from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
 from meshd.cli.serve import EVERYWHERE
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
-from meshd.client.upload import upload
+from meshd.client.services import request_service
 from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob
@@ -168,12 +167,10 @@ def run(
     every_s = parse_seconds(every)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     with naming_options(work | {"name": name, "place": place}, SERVICE_OPTION_OF_KEY):
-        spec = _turn(name, work, place, motion, client)
-        replicas = {} if guardians == 1 else {"guardians": guardians}  # Older daemons lack the key.
+        keys = work | _placement(place, motion)
+        turn = _build_turn(name, keys)
         with working(f"starting {name}"):
-            answer = client.post(
-                "/v1/services", service=name, spec=spec, every_s=every_s, **replicas
-            )
+            answer = request_service(client, name, turn, keys, every_s, guardians)
     _print_warnings(answer)
     print_outcome(answer, _started(answer, place), json)
 
@@ -193,46 +190,25 @@ def _print_warnings(answer: dict[str, Any]) -> None:
         print_warning(warning)
 
 
-def _turn(
-    name: str, work: dict[str, Any], place: str, motion: dict[str, float], client: Client
-) -> dict[str, Any]:
-    """Return the job specification for one turn of a service, after uploading its program.
-
-    The options are validated in the same way as a job file.
-    """
-    from meshd.base.intake.documents import ParsedDocument
-    from meshd.host.jobfiles import build, read
+def _placement(place: str, motion: dict[str, float]) -> dict[str, Any]:
+    """Check the options that give a service's region, and return them as keys of a job file."""
     from meshd.orbits.sky.regions import find_region
 
-    area = None
     if place.lower() != EVERYWHERE:
         label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
-        region = find_region(label, motion["radius_km"], outline)
-        area = region.area
-        work = {**work, "placement": {"region": {"place": place, **motion}}}
-    elif motion != {"radius_km": RADIUS_KM, "speed_km_h": 0, "heading_deg": 0}:
+        find_region(label, motion["radius_km"], outline)
+        return {"placement": {"region": {"place": place, **motion}}}
+    if motion != {"radius_km": RADIUS_KM, "speed_km_h": 0, "heading_deg": 0}:
         raise InputError("usage", "--region everywhere has no radius, speed or heading; omit them")
-    job = build.build(read.check_job(ParsedDocument(work), Path(), "the job", name))
-    if area and area.sunlit:  # Only a region makes a service hand over in time.
-        job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
-    if "image" in job.spec and not work["command"] and work["entrypoint"] is None:
-        job.spec["shards"][0]["command"] = _own_arguments(job)
-    upload(client, job.blobs)
-    return job.spec
+    return {}
 
 
-def _own_arguments(job: BuiltJob) -> list[str]:
-    """Return the `Cmd` of a service's image, which a request must follow instead of replacing it.
+def _build_turn(name: str, keys: dict[str, Any]) -> BuiltJob:
+    """Build the job of a service's turns, validating its keys as those of a job file."""
+    from meshd.base.intake.documents import ParsedDocument
+    from meshd.host.jobfiles import build, read
 
-    Raises:
-        InputError: "usage" if it differs between the image's platforms.
-    """
-    configs = (bytes(job.blobs.blobs[each["config"]]) for each in job.spec["image"].values())
-    settings = (msgspec.json.decode(config).get("config") or {} for config in configs)
-    first, *others = (each.get("Cmd") or [] for each in settings)
-    if any(other != first for other in others):
-        raise InputError("usage", "the image's platforms have different commands; give a command")
-    return list(first)
+    return build.build(read.check_job(ParsedDocument(keys), Path(), "the job", name))
 
 
 def ls(home: Home = None, json: Json = False) -> None:

@@ -82,8 +82,11 @@ _REPLACED_KEYS = (
 """The keys of a job whose place `function` and `items` take."""
 
 
-def build_function_job(job: Job, folder: Path) -> BuiltJob:
+def build_function_job(job: Job, folder: Path, hash_seed: str = "") -> BuiltJob:
     """Build the specification and blobs of a job that has a function, without its requirements.
+
+    Args:
+        hash_seed: Replaces the `PYTHONHASHSEED` that the job would inherit from this process.
 
     Raises:
         InputError: "bad-job-file" if the job is invalid, or cannot be pickled.
@@ -104,8 +107,7 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
         raise InputError("bad-job-file", "the job's 'limits' must be a Limits or a dict")
     if limits.keys() <= {"cores", "reserved_mb"}:
         keys["limits"] = with_python_memory({"output_mb": OUTPUT_MB, "wall_s": WALL_S} | limits)
-    # The seed is fixed, so that every run of a script submits the same job.
-    environment = thread_environment(limits) | interpreter_environment(1) | keys.get("env", {})
+    environment = _environment(limits, hash_seed) | keys.get("env", {})
     keys |= {"command": ["python", _FUNCTION_FILE], "env": environment}
     has_shards = "shards" in keys
     if isinstance(count := keys.get("shards", SHARDS), int):
@@ -127,6 +129,12 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     if built.blobs.parts:
         built.spec["parts"] = built.blobs.parts
     return built._replace(definitions=pickler.tokens())
+
+
+def _environment(limits: dict[str, Any], hash_seed: str) -> dict[str, str]:
+    # The default seed is fixed, so that every run of a script submits the same job.
+    inherited = thread_environment(limits) | interpreter_environment(1)
+    return inherited | ({"PYTHONHASHSEED": hash_seed} if hash_seed else {})
 
 
 def _item_hashes(pickler: JobPickles, items: Sequence[object]) -> list[bytes] | None:

@@ -29,6 +29,8 @@ def build_job(client: Client, job: Job | Path, folder: Path | None, split: int) 
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
     else:
         written = read_job(Path(job))
+    if any(work.image for work in written.job.works.values()):
+        client.machine.require_installation("image")
     for warning in written.warnings:
         _log.warning(warning)
     return build(written, split, held_file_finder(client))
@@ -43,8 +45,10 @@ def _build_python_job(client: Client, job: Job, folder: Path, split: int) -> Bui
         raise InputError("usage", "only a model can be split into stages; give this job shards")
     if job.requirements and any(work.image for work in job.works.values()):
         raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
+    if job.requirements:
+        client.machine.require_installation("requirements")
     if job.function is not None or job.items is not None:
-        built = build_function_job(job, folder)
+        built = build_function_job(job, folder, client.machine.hash_seed)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
         keys = replace(job, requirements=()).to_document()
         parsed = check_generated_job(keys, folder, "the job", "job")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from typing import Any
 
 from meshd.client.connection import Client
@@ -87,7 +87,7 @@ class LinkCalls:
         query = {name: str(value) for name, value in options.items() if value is not None}
         return dict(self._client.get("/v1/route", {**query, "from": source, "to": target}))
 
-    def events(self, *, follow: bool = False) -> Iterator[dict[str, Any]]:
+    def events(self, *, follow: bool = False) -> Generator[dict[str, Any]]:
         """Iterate over the daemon's last 1,000 events, oldest first.
 
         Args:

@@ -6,14 +6,12 @@ from collections.abc import Callable
 from typing import Any
 
 from meshd.base.escaping import for_terminal
-from meshd.base.waits import Backoff
 from meshd.client.connection import Client
 from protocols.errors import MeshError
 from protocols.letter import STREAM_PASSED
-from protocols.types import SECOND
 
-RECEIPT_POLL_BACKOFF = Backoff(2 * SECOND, 60 * SECOND)
-"""Duration of a long poll for a letter's receipt. The first is short, to report a refusal soon."""
+FIRST_POLL_S = 2.0
+"""Duration of the first long poll for a receipt, which reports a refusal soon. It then doubles."""
 
 _REFUSALS = {
     "port-full": "that port is full of unread letters; check its name and that a program reads it",
@@ -39,7 +37,7 @@ def await_receipt(
     """
     refusal = ""
     obstacle = None
-    polls = 0
+    poll_s = FIRST_POLL_S
     while answer["state"] == "sending":
         code = answer.get("refused")  # release 0.1.0 does not send this field
         if code and refusal != (why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"):
@@ -48,9 +46,9 @@ def await_receipt(
         if answer.get("obstacle") not in (obstacle, "", None):
             obstacle = answer["obstacle"]
             warn(obstacle)
-        polls += 1
-        poll_s = RECEIPT_POLL_BACKOFF.delay_ns(polls) / SECOND
-        answer = client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
+        poll_s = min(2 * poll_s, client.machine.long_poll_s)
+        path = f"/v1/letters/{answer['letter']}"
+        answer = client.patient(poll_s).get(path, {"wait_s": str(poll_s)})
     if answer.get("refused") == STREAM_PASSED:
         message = (
             f"{node} refuses letter {answer['letter']}, because its stream is already past it; "

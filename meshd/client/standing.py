@@ -6,7 +6,7 @@ import hashlib
 import logging
 import re
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
 from itertools import chain, count
 from pathlib import Path
 from typing import Any
@@ -22,9 +22,6 @@ from meshd.host.jobfiles.published import FoundFiles, HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
-
-POLL_S = 60.0
-"""Duration of one long poll for results, after which the client sends another."""
 
 DOWNLOAD_RETRIES = 3
 """Number of times that a follower asks again for a result that was damaged or had expired."""
@@ -83,7 +80,7 @@ def follow_results(
     *,
     with_data: bool = False,
     warn: Callable[[str], None] = _log.warning,
-) -> Iterator[dict[str, Any]]:
+) -> Generator[dict[str, Any]]:
     """Yield the `StandingResult` records of a job as they arrive, until it has stopped everywhere.
 
     With a folder, each result is saved there and then released on the daemon, and its record gets
@@ -99,10 +96,11 @@ def follow_results(
     """
     if folder is not None and after is not None:
         raise InputError("usage", "results cannot be skipped while they are moved to a folder")
+    poll_s = client.machine.long_poll_s
     failures = 0
     while True:
-        query = {"after": None if after is None else str(after), "wait_s": str(POLL_S)}
-        page = client.get(standing_path(name, "/results"), query)
+        query = {"after": None if after is None else str(after), "wait_s": str(poll_s)}
+        page = client.patient(poll_s).get(standing_path(name, "/results"), query)
         if deleted := page.get("deleted"):
             warn(f"the daemon has already deleted {deleted:,} of the results of {name}")
         for row in page["results"]:

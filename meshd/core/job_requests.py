@@ -37,6 +37,17 @@ class JobSubmission(msgspec.Struct, frozen=True, tag="JobSubmission"):
     """The identity for a new named job, if the client must know it before the answer."""
 
 
+class WorkerSubmission(msgspec.Struct, frozen=True, tag="WorkerSubmission"):
+    """A request to start the job of an executor's worker. Its result is a `JobAdmitted`.
+
+    The program was admitted when the executor was opened, and the executor has chosen the nodes.
+    """
+
+    job: JobId
+    spec: bytes
+    """The `protocols.jobspec.JobSpec`, encoded as msgpack."""
+
+
 class JobRetry(msgspec.Struct, frozen=True, tag="JobRetry"):
     """A request to run an ended job's shards that lack a result. Its result is a `JobAdmitted`."""
 
@@ -82,7 +93,13 @@ class RunsInspection(msgspec.Struct, frozen=True, tag="RunsInspection"):
 
 
 JobRequest: TypeAlias = (
-    RunsInspection | JobInspection | JobSubmission | JobRetry | JobCancellation | JobDeletion
+    RunsInspection
+    | JobInspection
+    | JobSubmission
+    | JobRetry
+    | JobCancellation
+    | JobDeletion
+    | WorkerSubmission
 )
 """Any request about a job."""
 

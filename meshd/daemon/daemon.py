@@ -61,10 +61,10 @@ from meshd.daemon.security import (
 from meshd.daemon.sky_rules import features_with, follow_sky_rules, restore_since
 from meshd.daemon.upset_injector import UpsetInjector, upset_strength
 from meshd.host.adapters.access_files import read_access
-from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.blob_store import BLOBS_FOLDER, BlobStore
 from meshd.host.adapters.clock import MissionClock, parse_epoch
 from meshd.host.adapters.craft_files import read_craft
-from meshd.host.adapters.disk_space import blobs_share_bytes
+from meshd.host.adapters.disk_space import blobs_share_bytes, check_space
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.identity import Identity, SignatureCache, load_or_create
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
@@ -274,7 +274,7 @@ class Daemon:
     @property
     def addresses(self) -> tuple[str, ...]:
         """The multiaddrs that this daemon announces for other nodes to dial."""
-        return self.context.listeners.announced
+        return self.listeners.announced
 
     def stop(self) -> None:
         """Ask the daemon to drain and shut down, without waiting for it."""
@@ -315,17 +315,26 @@ class Daemon:
         node_config = self._node_config()
         seed = shared.seed(self)
         self.store = Store(self.home / STORE)
-        self.blobs = _blob_store(self.home / "blobs", config)
+        self.blobs = _blob_store(self.home / BLOBS_FOLDER, config)
         node_config = replace(node_config, store_bytes=self.blobs.bytes_max)
         self.recorder = self._make_recorder(node_config, seed)
         journal = self.recorder.journal if self.recorder is not None else None
         self.node = self._new_node(node_config, Random(seed), journal)
         self.driver = Driver(self.node, journal, ACK_DELAY_NS if shared.standalone else 0)
         self.workers = shared.workers(self, self.driver.post)
+        self.listeners = Listeners(self.home, config, self.identity.node_id)
+        self.context = self._new_context()
+        self.context.owners.restore()
+        self.guard = AccessGuard(self.context)
+        clients = ClientsApi(self.context, self.guard, self.invitations.join)
+        self.requests = ClientRequests(clients, join=clients.join)
+
+    def _new_context(self) -> DaemonContext:
+        shared = self.shared
         restore_failures = RestoreFailures(self.driver)
-        self.context = DaemonContext(
+        return DaemonContext(
             home=self.home,
-            config=config,
+            config=self.config,
             me=self.identity.node_id,
             site=self.site,
             started_at=self.started_at,
@@ -334,11 +343,11 @@ class Daemon:
             node=self.node,
             driver=self.driver,
             names=NodeNames(self.identity.node_id, self.node.router),
-            listeners=Listeners(self.home, config, self.identity.node_id),
+            listeners=self.listeners,
             restore_failures=restore_failures,
             owners=Owners(self.home, restore_failures),
-            store=self.store,
             blobs=self.blobs,
+            check_space=partial(check_space, self.home),
             recorder=self.recorder,
             verifier=shared.verifier.verify,
             light_delay=shared.light_delay_mode(self),
@@ -347,10 +356,6 @@ class Daemon:
             stop=self.stop,
             lattice=self.lattice,
         )
-        self.context.owners.restore()
-        self.guard = AccessGuard(self.context)
-        clients = ClientsApi(self.context, self.guard, self.invitations.join)
-        self.requests = ClientRequests(clients, join=clients.join)
 
     def _new_node(self, config: NodeConfig, rng: Random, journal: Journal | None) -> Node:
         """Create the node with this daemon's key, whose every use the journal records."""
@@ -448,7 +453,7 @@ class Daemon:
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
             self.api = api = DaemonApi(
-                self.context, self.links, self.invitations, self.restarter, self.guard
+                self.context, self.links, self.store, self.invitations, self.restarter, self.guard
             )
             self.driver.on_notification = api.events.on_notification
             if self.recorder is not None:
@@ -492,7 +497,7 @@ class Daemon:
         if self.shared.standalone:
             watchers.start_soon(watch_clock, self.context)
             watchers.start_soon(report_problems, self.context)
-            watchers.start_soon(watch_addresses, self.context, self.links)
+            watchers.start_soon(watch_addresses, self.context, self.listeners, self.links)
         if self.context.takes_faults:
             watchers.start_soon(FaultFollower(self.context, self.links).run)
 
@@ -514,8 +519,8 @@ class Daemon:
     async def _start_links(self, nursery: trio.Nursery) -> None:
         """Start listening on the ports of the previous run, or else on the configured ports."""
         if self.shared.standalone:
-            await self.context.listeners.survey()
-        first, *others = self.context.listeners.choices()
+            await self.listeners.survey()
+        first, *others = self.listeners.choices()
         try:
             await self._listen(nursery, first)
         except MeshError as error:
@@ -539,7 +544,7 @@ class Daemon:
             transport=shared.transport(self),
             now=shared.clock.now,
         )
-        self.context.listeners.on_bound(await nursery.start(self.links.run))
+        self.listeners.on_bound(await nursery.start(self.links.run))
 
     def _shaper(self) -> LinkShaper | None:
         """Return the source of each link's delay and rate, or None if links are left alone."""

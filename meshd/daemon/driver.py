@@ -291,7 +291,7 @@ class Driver:
             MeshError: "not-stored" if the store is still blocked after `STORE_TIMEOUT_S`. The
                 changes stay in memory and are committed when the store recovers.
         """
-        self.post(self.accounting.attributed(event))
+        self.post(event)
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
         await self.wait_for_commits()
@@ -674,15 +674,14 @@ class Driver:
 
     def _report(self, effect: Effect) -> None:
         """Pass on an effect that only informs the daemon of something."""
-        ports = self.ports
         match effect:
             case PayloadArrived() | PayloadLost() if effect.port == STREAM_PORT:
                 self.on_stream(effect)
             case ElementsReceived():
-                ports.on_elements(effect)
+                self.ports.on_elements(effect)
                 self._notify(effect)
             case SkyVersionsHeld():
-                ports.on_versions(effect)
+                self.ports.on_versions(effect)
             case RequestAnswered(id=key, outcome=outcome):
                 self.accounting.requesters.pop(key, None)
                 if asker := self._askers.pop(key, None):

@@ -15,6 +15,7 @@ import trio
 from meshd.host.adapters.laboratory_folder import InjectedFault, LaboratoryFolder, LaboratoryState
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from protocols.errors import MeshError
+from protocols.jobspec import JobSpec
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -51,6 +52,10 @@ class Laboratory:
         """The source of the ids of streams, sessions and models. The simulator seeds it."""
         self.open_model_worker: OpenWorker | None = None
         """The simulator's replacement for a model worker's process, given the worker's files."""
+        self.check_spec: Callable[[JobSpec], None] = lambda spec: None
+        """The simulator's check of each program that a client submits. It may raise `MeshError`."""
+        self.long_poll_max_s: float | None = None
+        """The simulator's limit on one wait for a letter, a receipt or a standing result."""
         self.scripted_faults: Callable[[], list[str]] = list
         """Describes each fault that an experiment holds in its own model of the links."""
         self._delays_s: dict[tuple[NodeId, NodeId], float] = {}

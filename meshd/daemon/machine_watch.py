@@ -6,6 +6,7 @@ import trio
 
 from meshd.core import AddressesChanged, Note
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.listeners import Listeners
 from meshd.daemon.problems import clock_mismatch
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from protocols.types import SECOND, Duration, LinkId
@@ -61,9 +62,8 @@ async def watch_clock(context: DaemonContext) -> None:
         reported = {neighbour.link for neighbour, _ in found}
 
 
-async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:
+async def watch_addresses(context: DaemonContext, listeners: Listeners, links: Libp2pLinks) -> None:
     """Poll the machine's IP addresses, and rebind and announce them when they change."""
-    listeners = context.listeners
     while True:
         await trio.sleep(POLL_S)
         if await listeners.follow(links):

@@ -277,7 +277,7 @@ class SkyPublisher:
             return
         context.check_store(sum(map(len, made.blobs.values())))
         for cid, data in made.blobs.items():
-            with context.blobs.unreported.until_posted():
+            with context.blobs.until_posted():
                 await trio.to_thread.run_sync(context.blobs.put, data)
                 context.driver.post(BlobStored(cid, len(data)))
         if request.operator:

@@ -99,6 +99,7 @@ class BlockingMesh:
     skew = _blocking(ExperimentMesh.skew)
     reboot = _blocking(ExperimentMesh.reboot)
     flip_bit = _blocking(ExperimentMesh.flip_bit)
+    random_faults = _blocking(ExperimentMesh.random_faults)
     renew = _blocking(ExperimentMesh.renew)
     send = _blocking(ExperimentMesh.send)
     ping = _blocking(ExperimentMesh.ping)
@@ -158,6 +159,7 @@ class BlockingMesh:
 
         Raises:
             MeshError: If real daemons or their timeline have failed since the last call.
+            Exception: Whatever a spawned program raises while it is ended.
         """
         self._open = None
         self._release()

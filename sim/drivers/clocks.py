@@ -63,6 +63,8 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
             continue concurrently.
     """
 
+    _seconds_max = SECONDS_MAX
+
     def __init__(self, seed: int = 0, patience_s: float = THREAD_START_TIMEOUT_S) -> None:
         self.seed = seed
         self.patience_s = patience_s
@@ -158,7 +160,7 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
         self.now_ns = max(self.now_ns, at_ns)
         # Reach the float deadline itself: if rounding fell short of it, it would never expire.
         self._seconds = max(self._seconds, self.now_ns / SECOND, deadline)
-        if self._seconds >= SECONDS_MAX:
+        if self._seconds >= self._seconds_max:
             message = (
                 f"simulated time is limited to {SECONDS_MAX:.0f} s, because the clock loses"
                 " nanosecond precision after that; use a shorter run"
@@ -199,6 +201,19 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
         thread or process, would then reorder this batch and the following ones.
         """
         batch.sort(key=lambda task: _mixed(self._ties ^ self._lineage[task][0]))
+
+    def run_thread(
+        self, work: Callable[[], Any], deliver: Callable[[Any], None], name: str | None
+    ) -> None:
+        """Do what trio's `start_thread_soon` does, and wait up to `patience_s` for the work."""
+        done = threading.Event()
+
+        def deliver_and_notify(result: Any) -> None:
+            deliver(result)
+            done.set()
+
+        trio.lowlevel.start_thread_soon(work, deliver_and_notify, name)
+        done.wait(self.patience_s)
 
     def _reseed_ties(self) -> None:
         self._ties = random_bits(self.seed, "ties", self.now_ns)
@@ -266,17 +281,10 @@ def _start_thread(
     concurrently, with simulated time still frozen.
     """
     clock = trio.lowlevel.current_clock()
-    if not isinstance(clock, SimClock):
+    if isinstance(clock, SimClock):
+        clock.run_thread(work, deliver, name)
+    else:
         trio.lowlevel.start_thread_soon(work, deliver, name)
-        return
-    done = threading.Event()
-
-    def deliver_and_notify(result: Any) -> None:
-        deliver(result)
-        done.set()
-
-    trio.lowlevel.start_thread_soon(work, deliver_and_notify, name)
-    done.wait(clock.patience_s)
 
 
 def _waits_for_idle() -> bool:

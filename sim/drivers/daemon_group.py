@@ -71,6 +71,7 @@ from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
 from sim.engine.repeated_bytes import Content
 from sim.engine.requests import NO_ANSWER, SOURCE_DOWN, Answer
 from sim.engine.simulator import LETTER_READ_DELAY_NS
+from sim.outcomes.client_work import ClientWork, watch_clients
 from sim.outcomes.job_answers import with_prediction
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
@@ -85,7 +86,7 @@ from sim.scenario.workload import stored_file, stored_job
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
+NotificationCallback: TypeAlias = Callable[[Notification | ClientWork, Instant], None]
 
 
 @dataclass(slots=True)
@@ -210,10 +211,10 @@ class LocalDaemonGroup:
             self._on_notification(notification, self.now)
             if isinstance(notification, LetterArrived):
                 if payload := letter_payload(daemon.node, notification):
+                    self._on_notification(payload, self.now)
                     scenario_ids = PacketIds(payload.source, PacketLabel.SIMULATED_APPLICATION)
                     if not scenario_ids.matches(payload.packet):
                         return False  # A client has sent it, and a client will read it.
-                    self._on_notification(payload, self.now)
                 taken = LetterTaken(notification.number)
                 self._environment.call_at(
                     self.now + LETTER_READ_DELAY_NS, daemon.driver.post, taken
@@ -221,6 +222,7 @@ class LocalDaemonGroup:
             return False  # already handled, so the subscription must not queue it
 
         self._watching.enter_context(daemon.driver.subscribe(on_notification))
+        watch_clients(daemon.node, lambda work: self._on_notification(work, self.now))
 
     async def _start_clock(self, command: StartClock) -> None:
         await self._environment.start_clock(command.real_start)

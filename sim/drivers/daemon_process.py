@@ -42,6 +42,7 @@ from sim.drivers.process_channel import (
     ProcessSetup,
     ToProcess,
 )
+from sim.outcomes.client_work import ClientJob, ClientLetter, ClientWork
 from sim.scenario.hardware import computers_of
 from sim.scenario.topology import Topology, build_topology
 
@@ -111,7 +112,7 @@ class DaemonProcess:
         else:
             self._notify(CommandReply(request.number, msgspec.Raw(msgspec.msgpack.encode(reply))))
 
-    def _on_notification(self, notification: Notification, at: Instant) -> None:
+    def _on_notification(self, notification: Notification | ClientWork, at: Instant) -> None:
         match notification:
             case PayloadArrived():  # the controller does not need the payload
                 self._notify(DaemonNotification(at, arrived=replace(notification, payload=b"")))
@@ -125,6 +126,8 @@ class DaemonProcess:
                 self._notify(DaemonNotification(at, kept=notification))
             case LetterSettled():
                 self._notify(DaemonNotification(at, settled=notification))
+            case ClientJob() | ClientLetter():
+                self._notify(DaemonNotification(at, work=notification))
 
     def _notify(self, message: FromProcess) -> None:
         try:

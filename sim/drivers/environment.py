@@ -11,7 +11,6 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 import trio
@@ -34,7 +33,7 @@ from protocols.cipher import Cipher
 from protocols.types import SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.commands import SetClockSkew, SetImpairment, SetPartitions
-from sim.drivers.shard_workers import MixedWorkers, TimedWorkers
+from sim.drivers.shard_workers import MixedWorkers
 from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
 from sim.engine.identity import key_seed, node_id
@@ -190,7 +189,7 @@ class SimulatedEnvironment(ExperimentEnvironment):
         super().__init__(
             seed,
             self.mission_clock,
-            WorkerPool(busy=clock.hold),
+            WorkerPool(),
             plan,
             options or EnvironmentOptions(),
         )
@@ -227,13 +226,8 @@ class SimulatedEnvironment(ExperimentEnvironment):
         return "carried"
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
-        if not self.options.real_workers:
-            return ModelledWorkers(
-                self.call_after, daemon.blobs, post, speed=self.options.speed_of(daemon)
-            )
-
-        make = partial(super().workers, daemon)
-        return TimedWorkers(make, self.call_after, post, self.options.speed_of(daemon))
+        speed = self.options.speed_of(daemon)
+        return ModelledWorkers(self.call_after, daemon.blobs, post, speed=speed)
 
 
 class RealEnvironment(ExperimentEnvironment):
@@ -367,8 +361,6 @@ class EnvironmentOptions:
     """
     speed: float = 1.0
     """The computing speed of the hosts, by which a shard's estimated run time is divided."""
-    real_workers: bool = False
-    """Whether shards run in real worker processes, with time frozen, instead of being modelled."""
     dishes: Mapping[str, AccessProfile] = field(default_factory=dict)
     """The access profile of each daemon that is a user terminal, by name."""
     truth: ContactPlan | None = None

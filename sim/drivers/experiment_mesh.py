@@ -6,25 +6,23 @@ import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from datetime import datetime, timedelta
-from functools import cache, partial
-from numbers import Real
-from pathlib import PurePath
+from functools import partial
 from typing import Any, TypeVar, get_args
 
 import msgspec
 import numpy as np
 
-from meshd.base.names import did_you_mean
 from meshd.node.health.dossiers import KnownProblem
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.types import SECOND, Instant, JobId
+from sim.drivers.action_arguments import checked_action, entry_of, plain_value
 from sim.drivers.mesh_observer import MeshObserver
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.drivers.script_transfers import ScriptTransfers
 from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
+from sim.faults.random_faults import RandomFaults, timeline_entry
 from sim.outcomes.contacts import contacts_until
 from sim.outcomes.node_usage import NodeUsage, usage_of
 from sim.outcomes.outcome import (
@@ -38,24 +36,13 @@ from sim.outcomes.outcome import (
     PairContacts,
 )
 from sim.outcomes.service_answers import ServiceOutcome
-from sim.scenario.actions import (
-    ACTIONS,
-    Action,
-    Outage,
-    Ping,
-    Post,
-    Publish,
-    Send,
-    Standing,
-    Submit,
-)
+from sim.scenario.actions import Action, Outage, Ping, Post, Publish, Send, Standing, Submit
 from sim.scenario.draws import DRAWN_PLANE
 from sim.scenario.errors import ScenarioError, UnknownId, at_key
-from sim.scenario.files import action_from_mapping
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.regions import satellites_over
-from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
-from sim.scenario.times import TIME_KEYS, RunTime, TimeSpan, instant_of, span_ns, time_text
+from sim.scenario.schedule import HOLDER, ScheduledAction, ends_of, steps_of
+from sim.scenario.times import RunTime, TimeSpan, instant_of, span_ns
 
 T = TypeVar("T")
 
@@ -84,6 +71,9 @@ class ExperimentMesh(MeshObserver):
         self._transfers = ScriptTransfers(runner)
         self.seed = runner.mesh.seed
         """The random seed of this run."""
+        self._random_faults = RandomFaults(
+            runner.scenario, self.seed, runner.mesh.driver, runner.warn_at_line
+        )
         self.parameters = dict(runner.scenario.parameters or {})
         """The scenario's `parameters`, by name. One that is written as 4 is an `int`."""
         self.duration_s = runner.scenario.duration_ns / SECOND
@@ -187,7 +177,7 @@ class ExperimentMesh(MeshObserver):
             ScenarioError: If a scenario file with this entry would be refused, or `at` has passed.
             InputError: "unsupported-action" if the driver does not support the action.
         """
-        entry = _entry(action, keys, self._mesh.start)
+        entry = entry_of(action, keys, self._mesh.start)
         if isinstance(action, msgspec.Struct) and action.at != "0s":
             self._runner.warn_at_line(
                 f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until'
@@ -198,7 +188,7 @@ class ExperimentMesh(MeshObserver):
         """Check an entry of a timeline, and perform or schedule each of its steps."""
         runner = self._runner
         at = entry.pop("at", None)
-        checked = _action(entry, is_bounded=is_bounded)
+        checked = checked_action(entry, is_bounded=is_bounded)
         self._mesh.check_possible(checked)
         if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
             self._is_unstarted = False
@@ -313,6 +303,43 @@ class ExperimentMesh(MeshObserver):
         """Flip one bit of a stored blob on each node, which the keys `blob` and `name` select."""
         await self._do_to("flip-bit", nodes, keys)
 
+    async def random_faults(
+        self,
+        duration: TimeSpan,
+        *,
+        kinds: str | Iterable[str] | None = None,
+        nodes: str | Iterable[str] | None = None,
+        omit: Iterable[Mapping[str, Any]] = (),
+    ) -> list[dict[str, Any]]:
+        """Schedule faults that the seed chooses, as in swarm testing, without advancing time.
+
+        Args:
+            duration: The time from now within which every fault begins and ends, at least 1 s.
+            kinds: The kinds to choose from, such as "crash" or "partition". By default, all that
+                the driver supports, except rollbacks of disks and Byzantine faults.
+            nodes: Names or patterns of the nodes that may fail or lose links. By default, all of
+                `names` except those in `node.asleep`.
+            omit: Faults to leave out if the seed chooses them, as another run has returned them.
+
+        Returns:
+            The faults in order of time, as entries of a timeline, which `do` also accepts.
+
+        Raises:
+            ScenarioError: If a kind or a node is unknown, or the scenario ends too soon.
+            InputError: "unsupported-action" if the driver supports none of the kinds.
+        """
+        runner = self._runner
+        length_ns = span_ns(duration)
+        omitted = list(omit)
+        if not all(isinstance(each, Mapping) for each in omitted):
+            raise ScenarioError("`omit` takes a list of returned faults; to choose, use `kinds`")
+        faults = self._random_faults.sample(runner.setting, self.now, length_ns, kinds, nodes)
+        faults = [fault for fault in faults if timeline_entry(fault.action) not in omitted]
+        for fault in faults:
+            for step in (fault, *ends_of(fault.action, fault.at)):
+                runner.schedule(step.at, step.action, step.ends)
+        return [timeline_entry(fault.action) for fault in faults]
+
     async def renew(self, /, source: str, *nodes: str, **keys: Any) -> None:
         """Renew the certificates of nodes over the mesh, as `meshd operator renew` does.
 
@@ -413,9 +440,9 @@ class ExperimentMesh(MeshObserver):
         Raises:
             ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        ends = _plain(source), _plain(destination)
+        ends = plain_value(source), plain_value(destination)
         post = partial(self.post, *ends, lifetime=lifetime)
-        return await self._transfers.start(ends, _plain(size_bytes), span_ns(lifetime), post)
+        return await self._transfers.start(ends, plain_value(size_bytes), span_ns(lifetime), post)
 
     async def submit(self, /, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
@@ -432,7 +459,7 @@ class ExperimentMesh(MeshObserver):
         Raises:
             ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
         """
-        entry = _entry({"do": "submit", "from": source, "to": sink}, spec, self._mesh.start)
+        entry = entry_of({"do": "submit", "from": source, "to": sink}, spec, self._mesh.start)
         return await self._perform(entry, is_bounded=False)
 
     async def publish(
@@ -669,79 +696,20 @@ class ExperimentMesh(MeshObserver):
         Args:
             holds: The condition.
             what: A description of the condition, for the terminal and the report.
+
+        Raises:
+            ScenarioError: If the arguments are swapped, with which any claim would hold.
         """
+        if _are_swapped(holds, what):
+            raise ScenarioError(f"the condition comes first: write claim(CONDITION, {holds!r})")
         if holds:
             self._runner.held_claims[str(what)] += 1
         else:
             self._runner.failed_claims.append(str(what))
 
 
-def _entry(
-    action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any], start: Instant
-) -> dict[str, Any]:
-    """Return the arguments of `do` as an entry of a timeline, with the keys of a scenario file."""
-    if isinstance(action, msgspec.Struct):
-        given = msgspec.structs.asdict(action) | {"do": action.__struct_config__.tag}
-        given = {key: value for key, value in given.items() if value is not msgspec.UNSET}
-        del given["at"]
-    else:
-        given = dict(action) if isinstance(action, Mapping) else {"do": action}
-    word = given.pop("do", None)
-    if not isinstance(word, str) or word not in ACTIONS:
-        hint = did_you_mean(str(word), ACTIONS) or '; write, for example, do("kill", nodes="a")'
-        raise ScenarioError(f"no action is called {word!r}{hint}")
-    kind = ACTIONS[word]
-    in_file = dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
-    in_script = {key: field for field, key in in_file.items()}
-    entry = {"do": str(word)}
-    for key, value in (*given.items(), *keys.items()):
-        field = in_script.get(str(key).removesuffix("_"), key)
-        if field not in in_file:
-            what = {"submit": "a job", "standing": "a standing job"}.get(word, f"`{word}`")
-            hint = did_you_mean(str(key), in_file) or f"; it has {', '.join(in_file)}"
-            raise ScenarioError(f"{what} has no {key!r}{hint}")
-        if in_file[field] in entry:
-            raise ScenarioError(f"cannot {word}: `{in_file[field]}` is given twice")
-        is_time = field in TIME_KEYS and isinstance(value, Real | timedelta | datetime)
-        needs_text = is_time and field != "at"  # `_time_of` checks that key.
-        entry[in_file[field]] = time_text(field, value, start) if needs_text else _plain(value)
-    return {key: value for key, value in entry.items() if value is not None}
-
-
-def _action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
-    """Create an action, and check its values as those of a scenario's file are checked.
-
-    Args:
-        is_bounded: If false, a job may be larger than in a file and have 0 or 1 as a flag, as
-            `submit` has always allowed.
-    """
-    limits = {} if is_bounded else _size_limits()
-    large = {k: entry[k] for k in limits if type(entry.get(k)) is int and entry[k] > limits[k]}
-    flags = () if is_bounded else ("gather", "varying")
-    entry = entry | {key: bool(entry[key]) for key in flags if entry.get(key) in (0, 1)}
-    try:
-        action = action_from_mapping(entry | {key: limits[key] for key in large})
-    except ScenarioError as error:
-        raise ScenarioError(f"cannot {entry['do']}: {error.message}") from None
-    return msgspec.structs.replace(action, **large)
-
-
-@cache
-def _size_limits() -> dict[str, int]:
-    """Return a file's upper bound for each size of a job that `submit` lets a script exceed."""
-    keys = msgspec.json.schema(Submit)["$defs"]["Submit"]["properties"]
-    return {key: keys[key]["maximum"] for key in ("shards", "stages", "model_bytes", "input_bytes")}
-
-
-def _plain(value: Any) -> Any:
-    """Convert NumPy's values, paths and collections, which scripts compute, to those of a file."""
-    if isinstance(value, np.generic | np.ndarray):
-        return value.tolist()
-    if isinstance(value, str | PurePath):
-        return str(value)
-    if isinstance(value, Iterable) and not isinstance(value, Mapping | bytes):
-        return list(map(_plain, sorted(value) if isinstance(value, set | frozenset) else value))
-    return value
+def _are_swapped(holds: object, what: object) -> bool:
+    return isinstance(holds, str) and isinstance(what, bool | np.bool_)
 
 
 def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:

@@ -12,6 +12,7 @@ from meshd.daemon.driver import Notification
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.drivers.commands import AnyCommand
+from sim.outcomes.client_work import ClientWork
 from sim.scenario.schema import Scenario
 
 M = TypeVar("M")
@@ -75,9 +76,12 @@ class DaemonNotification(msgspec.Struct, frozen=True, tag=True, omit_defaults=Tr
     report: ReportJob | None = None
     kept: LetterKept | None = None
     settled: LetterSettled | None = None
+    work: ClientWork | None = None
 
     @property
-    def notification(self) -> Notification:
+    def notification(self) -> Notification | ClientWork:
+        if self.work is not None:
+            return self.work
         notification = (
             self.arrived or self.lost or self.note or self.report or self.kept or self.settled
         )

@@ -7,6 +7,7 @@ from bisect import insort
 from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from pathlib import Path
 
 import msgspec
@@ -321,13 +322,19 @@ class ScenarioRunner:
         return self._completed(outcome)
 
     def _completed(self, outcome: Outcome) -> Outcome:
+        recorder = self.mesh.recorder
+        client_jobs = outcome.client_jobs or tuple(  # The reports stand in if no node was asked.
+            job_outcome(log, None, recorder.name_of) for log in recorder.client_jobs.values()
+        )
         return msgspec.structs.replace(
             outcome,
             happened=tuple(self.timeline),
             measured=self.measured,
             curves=tuple(self.curves),
             marks=tuple(self.marks),
-            results=tuple(self.mesh.recorder.results),
+            results=tuple(recorder.results),
+            client_jobs=client_jobs,
+            client_letters=tuple(map(copy, recorder.client_letters.values())),
             broken=(*outcome.broken, *self.failed_claims),
             claims=self.held_claims.total() + len(self.failed_claims),
             claims_held=dict(self.held_claims),

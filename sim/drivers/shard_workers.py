@@ -1,75 +1,12 @@
-"""The worker ports with which the daemons of an experiment run shards on real workers."""
+"""The worker port with which the daemons of an experiment run shards on real workers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
-from dataclasses import replace
+from collections.abc import Container
 
-from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
+from meshd.core import RunShard
 from meshd.core.ports import WorkerPort
-from protocols.types import Cid, Duration
-from sim.engine.modelled_shards import CallAfter, PostEvent
-
-
-class TimedWorkers:
-    """A `WorkerPort` that runs shards on real workers but gives them their estimated run time.
-
-    Simulated time is frozen while a worker runs, so a result is ready at the instant at which its
-    shard started. It is reported once the estimated time has passed, and the estimate replaces the
-    measured wall time, which would differ between runs. Results that are due at the same instant
-    are reported in the order in which the shards were started, whichever worker was faster.
-    """
-
-    def __init__(
-        self,
-        make: Callable[[PostEvent], WorkerPort],
-        call_after: CallAfter,
-        post: PostEvent,
-        speed: float,
-    ) -> None:
-        self._inner = make(self._finished)
-        self._call_after = call_after
-        self._post = post
-        self._speed = speed
-        self._runs: dict[str, int] = {}
-        """The shards whose results have not been reported yet, each with a unique serial number."""
-        self._results: dict[str, ShardFinished] = {}
-        self._count = 0
-
-    def run(self, shard: RunShard) -> None:
-        if shard.run in self._runs:
-            return
-        self._count += 1
-        self._runs[shard.run] = self._count
-        took = round(shard.estimate_ns / (self._speed * shard.speed))
-        self._call_after(took, self._report, shard.run, self._count, took)
-        self._inner.run(shard)
-
-    def _finished(self, event: Event) -> None:
-        if isinstance(event, ShardLogged | ShardCheckpointed):
-            self._post(event)
-            return
-        assert isinstance(event, ShardFinished)
-        self._results[event.run] = event
-
-    def _report(self, run: str, number: int, took: Duration) -> None:
-        if self._runs.get(run) == number:
-            del self._runs[run]
-            self._post(replace(self._results.pop(run), wall_ns=took))
-
-    def stop(self, run: str) -> None:
-        if self._results.pop(run, None) is not None:
-            del self._runs[run]
-            self._post(ShardFinished(run, "stopped", "it was stopped on request"))
-        self._inner.stop(run)
-
-    def tail(self, run: str) -> str:
-        return self._inner.tail(run)
-
-    def close(self) -> None:
-        self._runs.clear()
-        self._results.clear()
-        self._inner.close()
+from protocols.types import Cid
 
 
 class MixedWorkers:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
 
 from meshd.core.blob_ledger import BlobLedger
 from protocols.cid import cid_of
@@ -17,7 +18,7 @@ class NoRoomError(MeshError):
 
 
 class MemoryBlobStore:
-    """An in-memory blob store that implements `ports.BlobPort` for simulated hosts.
+    """An in-memory blob store that implements `BlobPort` and `HandlerBlobPort` for simulated hosts.
 
     A `BlobLedger` decides on the limit, on eviction and on verification, as it does in a daemon.
     Without a capacity, a released blob is deleted at once, which is stricter than a daemon's store,
@@ -92,6 +93,22 @@ class MemoryBlobStore:
         blob = self._blobs.get(cid)
         return None if blob is None else len(blob)
 
+    def has(self, cid: Cid) -> bool:
+        return cid in self._blobs
+
+    def view(self) -> tuple[tuple[Cid, int, bool], ...]:
+        """Return (cid, size, pinned) for every complete blob, sorted."""
+        return tuple((cid, len(self._blobs[cid]), self.is_pinned(cid)) for cid in self.cids())
+
+    @contextmanager
+    def using(self, *names: Cid) -> Iterator[tuple[Path, ...]]:
+        """Protect blobs from eviction. Their paths are bare content ids, for a modelled worker."""
+        self.ledger.begin_use(names)
+        try:
+            yield tuple(map(Path, names))
+        finally:
+            self.ledger.end_use(names)
+
     def is_pinned(self, cid: Cid) -> bool:
         """Return whether a blob is stored and has not been released."""
         return cid in self._blobs and not self.ledger.entries[cid].is_released
@@ -120,13 +137,43 @@ class MemoryBlobStore:
                 self._bad_copies.discard(cid)
             self.retain(cid)
             return cid
-        space = self.ledger.space_for(len(blob), has_copy=has_copy)
-        if code := self._evict(*self.ledger.room_for(space)):
-            used = f"{self.ledger.bytes_pinned:,} of its {self.bytes_max:,} bytes are in use"
-            raise NoRoomError(code, f"the store cannot keep a blob of {len(blob):,} bytes: {used}")
+        self._make_room(self.ledger.space_for(len(blob), has_copy=has_copy), len(blob))
         self._blobs[cid] = blob
         self.ledger.add(cid, len(blob), has_copy=has_copy)
         return cid
+
+    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+        """Store a stream as a blob, unless the stream raises. Return its content id and size."""
+        data = b"".join([chunk async for chunk in chunks])
+        self._check_disk(len(data))
+        return self.put(data), len(data)
+
+    def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
+        """Make room for a set of blobs, pin those that are intact, and return the rest."""
+        here = [cid for cid in sizes if self.verify(cid)]
+        missing = [cid for cid in sizes if not self.has(cid)]
+        if new := [sizes[cid] for cid in missing if cid not in self._partials]:
+            self._check_disk(sum(new))
+            with self.using(*here):
+                self._make_room(sum(map(self.ledger.space_for, new)), sum(new))
+        for cid in here:
+            self.retain(cid)
+        return missing
+
+    def make_room(self, size: int) -> None:
+        """Evict cached blobs until a blob of `size` bytes fits, or raise `MeshError`."""
+        self._check_disk(size)
+        self._make_room(self.ledger.space_for(size), size)
+
+    def _make_room(self, space: int, size: int) -> None:
+        if code := self._evict(*self.ledger.room_for(space)):
+            used = f"{self.ledger.bytes_pinned:,} of its {self.bytes_max:,} bytes are in use"
+            raise NoRoomError(code, f"the store cannot keep a blob of {size:,} bytes: {used}")
+
+    def _check_disk(self, size: int) -> None:
+        if self.full:
+            message = f"the store cannot keep a blob of {size:,} bytes: a fault has filled its disk"
+            raise MeshError("store-full", message)
 
     def hold(self, data: bytes) -> Cid:
         if self.full and cid_of(data) not in self._blobs:
@@ -210,6 +257,10 @@ class MemoryBlobStore:
 
     def sparing_unreported(self) -> AbstractContextManager[None]:
         """Spare nothing, because a simulated host has no thread that could overtake a release."""
+        return nullcontext()
+
+    def until_posted(self) -> AbstractContextManager[None]:
+        """Protect nothing, because the node stands still while a handler's thread runs."""
         return nullcontext()
 
     def release(self, cid: Cid) -> None:

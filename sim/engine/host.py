@@ -179,6 +179,8 @@ class Host:
     """Whether the host counts as running although it has no node (see `sim.lazy_world`)."""
     incarnation: int = 0
     """A counter that increases at every start and crash, so that stale callbacks can be ignored."""
+    started_at: Instant = 0
+    """The true time at which the node last started."""
     disk: Disk = field(default_factory=Disk)
     blobs: MemoryBlobStore = field(default_factory=MemoryBlobStore)
     links: dict[LinkId, Link] = field(default_factory=dict)

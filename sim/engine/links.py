@@ -216,6 +216,7 @@ class LinkLayer:
         queued = QueuedFrame(effect.priority, effect.frame, self._simulator.now)
         transmitter.waiting.put(queued, len(effect.frame), effect.priority)
         transmitter.frames += 1
+        transmitter.queued_frames += 1
         transmitter.waiting_bytes += len(effect.frame)
 
     def _on_transmitter_free(self, host: Host, incarnation: int, link: Link) -> None:

@@ -337,6 +337,8 @@ class Transmitter:
     """The time at which the last bit of all frames accepted so far will have been sent."""
     last_arrival: Instant = 0
     frames: int = 0
+    queued_frames: int = 0
+    """The frames that `frames` has counted once more, when they joined `waiting`."""
     taken_bytes: int = 0
     """Total bytes accepted for transmission, including lost frames and those not yet sent."""
     waiting: SendQueue[QueuedFrame] | None = None

@@ -6,7 +6,8 @@ sim/scenario/actions, and a planted bug to tests/mutants.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from random import Random
 from typing import Any, TypeAlias, get_args
@@ -299,3 +300,21 @@ IDENTITY_LIES: dict[str, Fault] = {
     "two tongues": Fault("two tongues", _lie("two-tongued")),
 }
 """Byzantine faults that spoof an identity, by name; sampled separately from `FAULTS`."""
+
+
+def sample_faults(
+    rng: Random, scope: FaultScope, kinds: Collection[str] = FAULTS, rounds: int = 1
+) -> tuple[Counter[str], list[Action]]:
+    """Generate faults from a random, non-empty subset of `kinds`; return counts and actions.
+
+    Each kind of that subset occurs one to three times for each of the `rounds`.
+    """
+    share = rng.choice((0.05, 0.1, 0.2, 0.4))
+    chosen = [name for name in kinds if rng.random() < share] or [rng.choice(list(kinds))]
+    faults: Counter[str] = Counter()
+    timeline: list[Action] = []
+    for name in chosen:
+        for _ in range(rounds * rng.choice((1, 1, 2, 3))):
+            timeline += FAULTS[name].draw(rng, scope)
+            faults[name] += 1
+    return faults, timeline

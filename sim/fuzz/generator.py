@@ -47,11 +47,11 @@ from sim.engine.random_streams import random_stream
 from sim.faults.registry import (
     ANNOUNCED_OUTAGE,
     CREDENTIAL_LIES,
-    FAULTS,
     IDENTITY_LIES,
     Fault,
     FaultScope,
     format_seconds,
+    sample_faults,
 )
 from sim.fuzz.applications import application_actions
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
@@ -213,7 +213,7 @@ def _generate_unattended_scenario(seed: int) -> GeneratedScenario:
     rng = random_stream(seed, "unattended")
     scenario, scope = small_mesh(rng, f"swarm-{seed}")
     mesh = RandomTopology("star", scope.names, scope.edges, {})
-    faults, timeline = _faults(rng, scope) if rng.random() < 0.6 else (Counter[str](), [])
+    faults, timeline = sample_faults(rng, scope) if rng.random() < 0.6 else (Counter[str](), [])
     jobs = (*_jobs(rng, mesh), *_pipelines(rng, mesh)) if rng.random() < 0.5 else ()
     scenario = replace(
         scenario,
@@ -232,7 +232,7 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     mesh = _mesh(seed, rng, FAULTS_END_S + RECOVERY_S)
     stations = tuple(mesh.fields.get("stations", ()))
     scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1, stations)
-    faults, timeline = _faults(rng, scope)
+    faults, timeline = sample_faults(rng, scope)
     node, more_faults = _node_rules(seed, mesh, scope, faults)
     timeline += more_faults
     contact_light = f"{rng.choice((2, 5, 15))}ms"
@@ -358,19 +358,6 @@ def _is_lattice(seed: int) -> bool:
 def _link_rules(rng: Random, mesh: RandomTopology) -> LinkRules:
     loss = rng.choice((0.0, 0.0, 0.0, 0.02))
     return LinkRules(isl=mesh.isl, loss=loss, lost_frames="dropped", antennas=mesh.antennas)
-
-
-def _faults(rng: Random, scope: FaultScope) -> tuple[Counter[str], list[Action]]:
-    """Generate faults from a random, non-empty subset of all kinds; return counts and actions."""
-    share = rng.choice((0.05, 0.1, 0.2, 0.4))
-    kinds = [name for name in FAULTS if rng.random() < share] or [rng.choice(list(FAULTS))]
-    faults: Counter[str] = Counter()
-    timeline: list[Action] = []
-    for name in kinds:
-        for _ in range(rng.choice((1, 1, 2, 3))):
-            timeline += FAULTS[name].draw(rng, scope)
-            faults[name] += 1
-    return faults, timeline
 
 
 def _lies(

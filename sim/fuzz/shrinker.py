@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -28,6 +28,7 @@ FLOWS = ("packets", "letters")
 TRIES_MAX = 2_000
 """Maximum number of candidate scenarios that one shrinking session runs."""
 
+T = TypeVar("T")
 F = TypeVar("F", PacketFlow, LetterFlow)
 
 
@@ -88,19 +89,11 @@ class Shrinker:
         return True
 
     def _fewer(self, field: str) -> None:
-        """Try to remove ranges of a list's items: all, then halves, and so on down to
-        single ones.
-        """
-        size = len(getattr(self.scenario, field))
-        while size:
-            size = min(size, len(getattr(self.scenario, field)))
-            at = 0
-            while at < len(getattr(self.scenario, field)):
-                items = getattr(self.scenario, field)
-                left = (*items[:at], *items[at + size :])
-                if not self._keep(_with(self.scenario, **{field: left}), f"fewer {field}"):
-                    at += size
-            size //= 2
+        """Try to remove items from one of the scenario's lists."""
+        remove_ranges(
+            getattr(self.scenario, field),
+            lambda left: self._keep(_with(self.scenario, **{field: left}), f"fewer {field}"),
+        )
 
     def _fewer_errors(self) -> None:
         """Try to remove the `[truth]` table, or else each of its keys."""
@@ -160,6 +153,24 @@ class Shrinker:
 
     def _shorter(self) -> None:
         any(self._keep(smaller, "shorter") for smaller in _shorter_ones(self.scenario))
+
+
+def remove_ranges(items: Sequence[T], accept: Callable[[Sequence[T]], bool]) -> None:
+    """Try to remove ranges of items: all, then halves, and so on down to single ones.
+
+    `accept` is called with the remaining items, and returns whether the search goes on from them.
+    """
+    size = len(items)
+    while size:
+        size = min(size, len(items))
+        at = 0
+        while at < len(items):
+            left = (*items[:at], *items[at + size :])
+            if accept(left):
+                items = left
+            else:
+                at += size
+        size //= 2
 
 
 def without_member(scenario: Scenario, name: str) -> Scenario:

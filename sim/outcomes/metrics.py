@@ -94,6 +94,18 @@ TIMES = {
         lambda outcome: (job_timing(each, outcome.finish) for each in outcome.jobs),
         "jobs_failed",
     ),
+    "client_letter_ms": TimedQuantity(
+        "time from a client's posting of a letter to its receipt",
+        MILLISECOND,
+        lambda run: (letter_timing(each, run.finish) for each in run.client_letters or ()),
+        "client_letters_failed",
+    ),
+    "client_job_s": TimedQuantity(
+        "time from a client's submission of a job to its completion",
+        SECOND,
+        lambda run: (job_timing(each, run.finish) for each in run.client_jobs or ()),
+        "client_jobs_failed",
+    ),
 }
 """The times whose percentiles are metrics, by the name that those metrics begin with."""
 
@@ -172,6 +184,29 @@ def _percentiles(time: str) -> dict[str, tuple[str, _Measure]]:
 
     meaning = TIMES[time].meaning
     return {f"{time}_{rank}": (f"{meaning}, {rank}", measure(f"{time}_{rank}")) for rank in RANKS}
+
+
+def _client_metrics(
+    items: str, time: str, begun: str, done: str
+) -> dict[str, tuple[str, _Measure]]:
+    """Define the counts and percentiles of the "jobs" or "letters" of clients.
+
+    The counts are NaN for a stored run that did not record its clients, since it may have had some.
+    """
+
+    def measure(count: Callable[[Durations], int]) -> _Measure:
+        return lambda f: nan if f.outcome.client_jobs is None else count(f.times(time))
+
+    counts = {
+        begun: (f"were {begun}", measure(len)),
+        done: (f"were {done}", measure(lambda times: len(times.finished))),
+        "failed": ("ended with an error", measure(lambda times: times.failed)),
+        "unfinished": (f"are neither {done} nor failed", measure(lambda t: len(t.unfinished))),
+    }
+    return {
+        f"client_{items}_{state}": (f"{items} of clients that {meaning}", count)
+        for state, (meaning, count) in counts.items()
+    } | _percentiles(time)
 
 
 METRICS: dict[str, tuple[str, _Measure]] = {
@@ -269,6 +304,8 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: f.outcome.counters.get("shards_rerun", nan),
     ),
     **_percentiles("job_s"),
+    **_client_metrics("letters", "client_letter_ms", "posted", "delivered"),
+    **_client_metrics("jobs", "client_job_s", "submitted", "completed"),
     "workflow_heft_s": (
         "time that HEFT with full knowledge takes for a replayed workflow, the longest",
         lambda f: max((each.heft_s or nan for each in f.outcome.workflows), default=nan),

@@ -22,6 +22,9 @@ WHOLE_PEAK_COUNTER = "nodes_whole_peak"
 DIRECTION_UTILISATION = "link_utilisation"
 """Name of the sampled metric that holds the utilisation of one direction of a link, as "a>b"."""
 
+UNREPEATABLE = "a saved folder cannot repeat this run"
+"""The opening of the warning of a run that has used something which its folder cannot hold."""
+
 CurveStyle: TypeAlias = Literal["line", "dots", "losses", "bound"]
 """The ways to draw a curve: joined, as separate dots, as red crosses, or as a dashed reference."""
 
@@ -408,3 +411,17 @@ class Outcome(msgspec.Struct, frozen=True):
     """The instants and periods that the script has labelled in the overview figure."""
     claims_held: dict[str, int] = {}
     """The number of times that each of the script's claims held, by its description."""
+    client_jobs: tuple[JobOutcome, ...] | None = None
+    """The jobs of clients, which `jobs` leaves out. None if the run did not record them."""
+    client_letters: tuple[LetterOutcome, ...] | None = None
+    """The letters of clients, which `letters` leaves out. None if the run did not record them."""
+
+    @property
+    def all_jobs(self) -> tuple[JobOutcome, ...]:
+        """The jobs of the scenario, followed by those of clients."""
+        return (*self.jobs, *(self.client_jobs or ()))
+
+    @property
+    def all_letters(self) -> tuple[LetterOutcome, ...]:
+        """The letters of the scenario, followed by those of clients."""
+        return (*self.letters, *(self.client_letters or ()))

@@ -13,7 +13,13 @@ from protocols.types import SECOND
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
 from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import RANKS, RunMetrics
-from sim.outcomes.outcome import FLOW_BYTES_COUNTER, LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
+from sim.outcomes.outcome import (
+    FLOW_BYTES_COUNTER,
+    LATENESS_COUNTER,
+    UNREPEATABLE,
+    WHOLE_PEAK_COUNTER,
+    Outcome,
+)
 from sim.outcomes.workflows import workflow_rows
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 
@@ -84,6 +90,13 @@ def claim_rows(result: RunResult) -> list[tuple[bool, str]]:
         for holds, counts in ((True, result.claims_held), (False, Counter(result.broken)))
         for text, count in counts.items()
     ]
+
+
+def repeat_warning(result: RunResult) -> str:
+    """Return sentences that say why a run's folder cannot repeat it, or "" if it can."""
+    reasons = (each for each in result.warnings if each.startswith(UNREPEATABLE))
+    text = " ".join(f"{each[0].upper()}{each[1:]}." for each in reasons)
+    return text and f"{text} Run the program that made it again, with the seed {result.seed}."
 
 
 def lateness_warning(result: RunResult) -> str:
@@ -178,6 +191,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
         counts = f"{len(outcome.results)} collected, of which {urgent} urgent and {failed} failed"
         rows.append(("standing results", counts))
     rows += _application_rows(result)
+    rows += _client_rows(result)
     if LATENESS_COUNTER in outcome.counters:
         late = f"at worst {outcome.counters[LATENESS_COUNTER]:.1f} ms"
         rows.append(("behind real time", f"{late}, when this computer could not keep up"))
@@ -269,6 +283,19 @@ def _application_rows(result: RunResult) -> list[tuple[str, str]]:
         rows.append(("time to first token", _spread(result, "first_token_ms", "ms")))
     if not math.isnan(got.get("tokens_per_s", math.nan)):
         rows.append(("tokens per second", f"{got['tokens_per_s']:.1f}"))
+    return rows
+
+
+def _client_rows(result: RunResult) -> list[tuple[str, str]]:
+    """Format the rows about the jobs and letters of clients, if the run had any."""
+    got = result.true_metrics
+    rows = []
+    if got.get("client_jobs_submitted", 0) > 0:
+        rows.append(("client jobs", _counts(result, "client_jobs", "submitted", "completed")))
+        rows.append(("client job time", _spread(result, "client_job_s", "s", ("p50", "worst"))))
+    if got.get("client_letters_posted", 0) > 0:
+        rows.append(("client letters", _counts(result, "client_letters", "posted", "delivered")))
+        rows.append(("client time to receipt", _spread(result, "client_letter_ms", "ms")))
     return rows
 
 

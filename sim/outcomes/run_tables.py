@@ -16,7 +16,7 @@ from sim.outcomes.durations import (
     packet_timing,
     request_timing,
 )
-from sim.outcomes.outcome import Outcome
+from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome
 
 SAMPLES = ("at_ns", "after_s", "metric", "subject", "value")
 """Column names of `samples.csv`, which has one row per sampled value."""
@@ -43,6 +43,12 @@ LETTERS = (
     *("letter_ms", "ending", "state"),
 )
 """Column names of `letters.csv`, which has one row per letter."""
+
+CLIENT_JOBS = tuple("client_job_s" if name == "job_s" else name for name in JOB_TIMES)
+"""Column names of `client_jobs.csv`, which has one row per job of a client."""
+
+CLIENT_LETTERS = tuple("client_letter_ms" if name == "letter_ms" else name for name in LETTERS)
+"""Column names of `client_letters.csv`, which has one row per letter of a client."""
 
 REQUESTS = (
     *("model", "source", "sent_at_ns", "sent_after_s", "request_ms", "ending", "node", "code"),
@@ -107,8 +113,8 @@ def _job_events(outcome: Outcome) -> Rows:
             yield (job.job, job.name, job.node, *event)
 
 
-def _job_times(outcome: Outcome) -> Rows:
-    for job in outcome.jobs:
+def _job_times(jobs: Iterable[JobOutcome], outcome: Outcome) -> Rows:
+    for job in jobs:
         ending, time_ns = job_timing(job, outcome.finish)
         yield (
             *(job.job, job.name, job.node, *_instant(job.submitted_at, outcome)),
@@ -117,8 +123,8 @@ def _job_times(outcome: Outcome) -> Rows:
         )
 
 
-def _letters(outcome: Outcome) -> Rows:
-    for each in outcome.letters:
+def _letters(letters: Iterable[LetterOutcome], outcome: Outcome) -> Rows:
+    for each in letters:
         ending, time_ns = letter_timing(each, outcome.finish)
         yield (
             *(each.letter, each.source, each.destination, each.stream),
@@ -146,10 +152,12 @@ def _in(value: Duration | None, unit_ns: int) -> float | None:
 
 RUN_TABLES = {
     "packets": RunTable(PACKETS, _packets),
-    "letters": RunTable(LETTERS, _letters),
+    "letters": RunTable(LETTERS, lambda run: _letters(run.letters, run)),
     "requests": RunTable(REQUESTS, _requests),
-    "job_times": RunTable(JOB_TIMES, _job_times),
+    "job_times": RunTable(JOB_TIMES, lambda run: _job_times(run.jobs, run)),
     "jobs": RunTable(JOBS, _job_events),
     "samples": RunTable(SAMPLES, _samples),
+    "client_jobs": RunTable(CLIENT_JOBS, lambda run: _job_times(run.client_jobs or (), run)),
+    "client_letters": RunTable(CLIENT_LETTERS, lambda run: _letters(run.client_letters or (), run)),
 }
 """The tables of every run, by the name of their file without `.csv`."""

@@ -7,6 +7,7 @@ contains:
 - `outcome.msgpack.gz`: the `Outcome`, from which the report and plots are drawn.
 - `samples.csv`, `packets.csv`, `jobs.csv`: metrics over time, packets, and job events.
 - `letters.csv`, `requests.csv`, `job_times.csv`: one row for each letter, request or job.
+- `client_letters.csv`, `client_jobs.csv`: one row for each letter or job of a client.
 - `map.json`: node positions and links at the start.
 - `trace.gz`: every event and effect (heap and full drivers only).
 - `scenario.toml`: the scenario file, with its script next to it if it has one.

@@ -25,6 +25,7 @@ def write_citation(
     versions: Mapping[str, str],
     credits: Iterable[str] = (),
     from_folder: str = "",
+    warning: str = "",
 ) -> None:
     """Write `CITATION.md` into a result folder.
 
@@ -33,9 +34,10 @@ def write_citation(
         versions: Software versions by package name, which must include "meshd".
         credits: References to third-party data and methods that the results depend on.
         from_folder: A command that reproduces the results from the files in `folder`.
+        warning: The reason why no command reproduces the results, which replaces the commands.
     """
-    parts = ["# Repeat", _fenced(command, "sh")]
-    if from_folder:
+    parts = ["# Repeat", _fenced(warning, "text") if warning else _fenced(command, "sh")]
+    if from_folder and not warning:
         parts += [
             "Or without the original files, if RUN is this folder:",
             _fenced(from_folder, "sh"),

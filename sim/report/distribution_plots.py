@@ -19,6 +19,8 @@ DISTRIBUTIONS = {
     "letter_ms": ("letter", "time to receipt"),
     "request_ms": ("request", "time to answer"),
     "job_s": ("job", "time to completion"),
+    "client_letter_ms": ("client letter", "time to receipt"),
+    "client_job_s": ("client job", "time to completion"),
 }
 """The kind of item and the axis label of each of the `TIMES` whose distribution is plotted."""
 
@@ -55,7 +57,8 @@ def _distribution(time: str, durations: Durations) -> Plot:
         )
     title = f"Distribution of {item} times"
     is_blank = len(durations) == 1 or durations.failed == len(durations)
-    return Plot(f"{item}-times", title, caption, paint, note=note, is_blank=is_blank)
+    name = f"{item}-times".replace(" ", "-")
+    return Plot(name, title, caption, paint, note=note, is_blank=is_blank)
 
 
 def _draw_curve(axes: Axes, durations: Durations) -> None:

@@ -92,8 +92,8 @@ def spans_of(job: JobOutcome, until: Instant) -> list[ShardSpan]:
 
 def job_plots(outcome: Outcome, clock: TimeAxis) -> list[Plot]:
     """Return an overview chart if there are several jobs, and shard charts for the first jobs."""
-    jobs = [job for job in outcome.jobs if any(step.shard is not None for step in job.steps)]
-    overview = [_overview(outcome, clock)] if len(outcome.jobs) > 1 else []
+    jobs = [job for job in outcome.all_jobs if any(step.shard is not None for step in job.steps)]
+    overview = [_overview(outcome, clock)] if len(outcome.all_jobs) > 1 else []
     charts = [_shards(job, outcome, clock) for job in jobs[:JOBS_MAX]]
     if len(jobs) > JOBS_MAX:
         note = sentences(charts[-1].note, cap_note(JOBS_MAX, len(jobs), "charts of shards"))
@@ -107,9 +107,11 @@ def job_label(job: JobOutcome) -> str:
 
 
 def _overview(outcome: Outcome, clock: TimeAxis) -> Plot:
-    stride = ceil(len(outcome.jobs) / OVERVIEW_MAX)  # Under overload, the first jobs are quickest.
-    jobs = outcome.jobs[::stride]
-    timings = (job_timing(job, outcome.finish) for job in outcome.jobs)
+    stride = ceil(
+        len(outcome.all_jobs) / OVERVIEW_MAX
+    )  # Under overload, the first jobs are quickest.
+    jobs = outcome.all_jobs[::stride]
+    timings = (job_timing(job, outcome.finish) for job in outcome.all_jobs)
     endings: list[str] = ["completed" if end == "finished" else end for end, _ in timings]
 
     def paint(axes: Axes) -> None:
@@ -130,7 +132,7 @@ def _overview(outcome: Outcome, clock: TimeAxis) -> Plot:
     counts = ", ".join(f"{endings.count(ending):,} {ending}" for ending in ENDINGS)
     caption = f"Each bar runs from a job's submission to its end, or to the run's: {counts}."
     size = FigureSize(height_in=0.3 + _height(len(jobs)))
-    note = f"Only one in {stride} of the {len(outcome.jobs):,} jobs is shown." * (stride > 1)
+    note = f"Only one in {stride} of the {len(outcome.all_jobs):,} jobs is shown." * (stride > 1)
     return Plot("jobs", "Jobs", caption, paint, size, note=note)
 
 

@@ -106,7 +106,7 @@ def _leases(outcome: Outcome) -> list[ShardRun]:
     """Return the times for which nodes held shards, as if these had been runs."""
     return [
         ShardRun(holder, job.job, shard, begin, begin, begin, finish, "ok")
-        for job in outcome.jobs
+        for job in outcome.all_jobs
         for shard, phase, holder, begin, finish in spans_of(job, outcome.finish)
         if phase == "held"
     ]
@@ -119,7 +119,7 @@ def bars_of(
 
     The runs of a single job are labelled by stage, and those of several by job.
     """
-    jobs = {job.job: job for job in outcome.jobs}
+    jobs = {job.job: job for job in outcome.all_jobs}
     is_one_job = len({run.job for runs in rows for run in runs}) == 1
 
     def label_of(run: ShardRun) -> str:

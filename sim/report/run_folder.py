@@ -30,7 +30,7 @@ from meshd.base.intake.functions import is_function_name, split_function_name
 from meshd.base.names import is_mark
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
-from sim.outcomes.result import RunResult
+from sim.outcomes.result import RunResult, repeat_warning
 from sim.report import csv_tables
 from sim.report.atomic import replace_file, replacing
 from sim.report.citation import write_citation
@@ -401,7 +401,13 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
     csv_tables.write_tables(folder, run.outcome)
     options = f"--driver {record.driver} --seed {record.seed}"
     from_folder = f"meshsim run RUN/{REPEAT_FILE} {options}"
-    write_citation(folder, record.command, record.versions, from_folder=from_folder)
+    write_citation(
+        folder,
+        record.command,
+        record.versions,
+        from_folder=from_folder,
+        warning=repeat_warning(record),
+    )
     files = run.files or files_of(run.document)
     (folder / REPEAT_FILE).write_text(to_toml(_with_copies(record.asked, files)), encoding="utf-8")
     if run.document.text:

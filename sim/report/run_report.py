@@ -14,13 +14,13 @@ from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
 from protocols.forward import CONGESTED
-from protocols.types import SECOND, Duration, Instant
-from sim.outcomes.durations import job_timing
+from protocols.types import MILLISECOND, SECOND, Duration, Instant
+from sim.outcomes.durations import Timing, job_timing, letter_timing
 from sim.outcomes.flows import meaning_of
 from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import METRICS, RANKS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
-from sim.outcomes.result import flow_share, measurement_table, whole_share
+from sim.outcomes.result import flow_share, measurement_table, repeat_warning, whole_share
 from sim.outcomes.workflows import workflow_rows
 from sim.report import html
 from sim.report.contact_report import contact_plots, contacts_html
@@ -51,6 +51,9 @@ from sim.scenario.schema import WHOLE_MODES
 
 JOBS_MAX = 200
 """Maximum number of rows in the report's table of jobs."""
+
+LETTERS_MAX = 200
+"""Maximum number of rows in the report's table of the letters of clients."""
 
 TIMELINE_MAX = 500
 """Maximum number of rows in the report's table of timeline actions."""
@@ -87,6 +90,14 @@ KEY_METRICS = {
     "jobs_unfinished": "Jobs unfinished",
     "job_s_p50": "Job time, median",
     "job_s_worst": "Job time, worst",
+    "client_jobs_completed": "Client jobs completed",
+    "client_jobs_failed": "Client jobs failed",
+    "client_jobs_unfinished": "Client jobs unfinished",
+    "client_job_s_p50": "Client job time, median",
+    "client_letters_delivered": "Client letters delivered",
+    "client_letters_failed": "Client letters failed",
+    "client_letters_unfinished": "Client letters unfinished",
+    "client_letter_ms_p50": "Client time to receipt, median",
     "workflow_heft_s": "Workflow time of HEFT",
     "workflow_bound_s": "Lower bound of that time",
     "workflow_ground_mb": "Ground traffic",
@@ -107,6 +118,14 @@ TOTALS = {
     **{f"letters_{end}": "letters_posted" for end in ("delivered", "failed", "unfinished")},
     **{f"requests_{end}": "requests_sent" for end in ("answered", "failed", "unfinished")},
     **{f"jobs_{end}": "jobs_submitted" for end in ("completed", "failed", "unfinished")},
+    **{
+        f"client_jobs_{end}": "client_jobs_submitted"
+        for end in ("completed", "failed", "unfinished")
+    },
+    **{
+        f"client_letters_{end}": "client_letters_posted"
+        for end in ("delivered", "failed", "unfinished")
+    },
 }
 """The total that each headline count is shown against, as in "20 of 24"."""
 
@@ -164,7 +183,11 @@ def report_of(run: SavedRun) -> str:
         html.section("Contacts", contacts_html(outcome, record.true_metrics)),
         html.section("Beyond prediction", _excess(run.record, record)),
         html.section("Timeline", _timeline(outcome)),
-        html.section("Jobs", _jobs(outcome)),
+        html.section("Jobs", _jobs(outcome.jobs, outcome.finish, "jobs.csv")),
+        html.section(
+            "Client jobs", _jobs(outcome.client_jobs or (), outcome.finish, "client_jobs.csv")
+        ),
+        html.section("Client letters", _client_letters(outcome)),
         html.section("Packets lost", html.table(("code", "packets", "meaning"), lost)),
         html.section("All metrics", _metrics(record)),
         html.section("Run it again", _repeat(record)),
@@ -282,11 +305,28 @@ def _timeline(outcome: Outcome) -> str:
     return _capped(cap_note(TIMELINE_MAX, len(actions), "actions"), "result.json") + table
 
 
-def _jobs(outcome: Outcome) -> str:
-    rows = [_job(job, outcome.finish) for job in outcome.jobs[:JOBS_MAX]]
+def _jobs(jobs: tuple[JobOutcome, ...], finish: Instant, file: str) -> str:
+    rows = [_job(job, finish) for job in jobs[:JOBS_MAX]]
     header = ("job", "submitted, UTC", "at", "status", "took, s", "shards delivered", "replaced")
-    note = cap_note(JOBS_MAX, len(outcome.jobs), "jobs")
-    return _capped(note, "jobs.csv") + html.table(header, rows)
+    note = cap_note(JOBS_MAX, len(jobs), "jobs")
+    return _capped(note, file) + html.table(header, rows)
+
+
+def _client_letters(outcome: Outcome) -> str:
+    letters = outcome.client_letters or ()
+    rows = []
+    for each in letters[:LETTERS_MAX]:
+        took = _took(letter_timing(each, outcome.finish), MILLISECOND)
+        ends = (each.source, each.destination)
+        rows.append((_time(each.posted_at), *ends, each.stream, each.state, took))
+    header = ("posted, UTC", "from", "to", "stream", "state", "time to receipt, ms")
+    note = cap_note(LETTERS_MAX, len(letters), "letters")
+    return _capped(note, "client_letters.csv") + html.table(header, rows)
+
+
+def _took(timing: Timing, unit_ns: Duration) -> html.Number:
+    at_least = "≥ " if timing.ending == "unfinished" else ""
+    return html.Number(at_least + format_number(timing.time_ns / unit_ns))
 
 
 def _capped(note: str, file: str) -> str:
@@ -295,17 +335,16 @@ def _capped(note: str, file: str) -> str:
 
 
 def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
-    ending, time_ns = job_timing(job, finish)
-    took = f"{'≥ ' if ending == 'unfinished' else ''}{format_number(time_ns / SECOND)}"
+    timing = job_timing(job, finish)
     status = f"{job.status}, {job.code}" if job.code else job.status
-    if ending == "failed" and job.ended_at is not None:
+    if timing.ending == "failed" and job.ended_at is not None:
         status += f", after {format_number((job.ended_at - job.submitted_at) / SECOND)} s"
     return (
         job_label(job),
         _time(job.submitted_at),
         job.node,
         status,
-        html.Number(took),
+        _took(timing, SECOND),
         f"{job.delivered} of {job.size}",
         float(job.replaced),
     )
@@ -352,10 +391,10 @@ def _repeat(record: RunRecord) -> str:
         "letters, requests and jobs (CSV), map.json, and outcome.msgpack.gz, from which "
         "`meshsim plot` regenerates this report."
     )
-    return (
-        f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"
-        f"{html.table(('', ''), rows)}{html.paragraph(files)}"
-    )
+    how = f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"
+    if warning := repeat_warning(record):
+        how = html.paragraph(warning)
+    return how + html.table(("", ""), rows) + html.paragraph(files)
 
 
 def _seconds(duration_ns: Duration) -> str:

@@ -102,7 +102,7 @@ class RunScene:
         """Return the pairs of nodes that exchanged traffic, with the busiest first."""
         pairs = Counter(
             (min(e.source, e.destination), max(e.source, e.destination))
-            for sent in (self._outcome.packets, self._outcome.letters)
+            for sent in (self._outcome.packets, self._outcome.all_letters)
             for e in sent
         )
         busiest = [pair for pair, _ in pairs.most_common()]
@@ -132,7 +132,7 @@ class RunScene:
         events = [
             SceneEvent(e.at / SECOND, e.what, ", ".join(e.nodes[:12])) for e in outcome.happened
         ]
-        for job in outcome.jobs:
+        for job in outcome.all_jobs:
             for step in job.steps:
                 history.on_step(
                     step.at / SECOND, job.job, step.what, step.shard, step.node, step.code
@@ -157,7 +157,7 @@ class RunScene:
 
     def jobs(self) -> list[dict[str, Any]]:
         """Return a summary of each job in the run, in the format of `/v1/jobs`."""
-        names = Counter(job.name for job in self._outcome.jobs)
+        names = Counter(job.name for job in self._outcome.all_jobs)
         return [
             {
                 "job": job.job,
@@ -167,7 +167,7 @@ class RunScene:
                 "shards": len(job.shards),
                 "counts": dict(Counter(shard.phase for shard in job.shards)),
             }
-            for job in self._outcome.jobs
+            for job in self._outcome.all_jobs
         ]
 
     def frame(self, request: InstantRequest) -> SceneFrame:

@@ -47,7 +47,7 @@ _WORK_CALLS = frozenset(
     (
         *("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival"),
         *("flip_bit", "reboot", "renew", "problems", "usage", "work", "is_right"),
-        *("state", "states", "shard_runs", "table", "distance_km"),
+        *("state", "states", "shard_runs", "table", "distance_km", "random_faults"),
     )
 )
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""

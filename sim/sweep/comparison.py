@@ -146,11 +146,13 @@ def is_counter(name: str, groups: Iterable[RunGroup]) -> bool:
     """Return whether a metric is an internal counter, which summaries hide by default.
 
     A metric is a counter unless it is built in or one of the emulator's main totals, a script
-    measured it, or a scenario has an expectation on it.
+    measured it, or a scenario has an expectation on it. The metrics of clients are also hidden
+    while no run has a value above 0.
     """
-    if name in METRICS or name in (RATE, "ip_packets_dropped", "late_ms_p99"):
-        return False
     records = [record for group in groups for record in group.records]
+    is_unused = name.startswith("client_") and not any(r.metrics.get(name, 0) > 0 for r in records)
+    if (name in METRICS and not is_unused) or name in (RATE, "ip_packets_dropped", "late_ms_p99"):
+        return False
     wanted = {key for record in records for key in (*record.asked.expect, *record.measured)}
     return not {name, f"{name}_min", f"{name}_max"} & wanted
 

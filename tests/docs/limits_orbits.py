@@ -199,6 +199,9 @@ CONSTELLATIONS = (
     ),
     Limit("size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"),
     Limit("calls that a saved `Simulation` can repeat", "sim.drivers:CALLS_MAX"),
+    Limit("rounds of sampling in one call of `random_faults`", "sim.faults:ROUNDS_MAX"),
+    Limit("reruns of a test under `--mesh-shrink`", "sim.pytest_support:RERUNS_MAX"),
+    Limit("nodes in one call of `Simulation.spawn`", "sim.drivers:SPAWNED_NODES_MAX"),
     Limit("links in a graph of `PredictedSky`", "sim:GRAPH_LINKS_MAX", "", "graph-too-large"),
     Limit("scenarios whose plans are kept for episodes", "sim:TOPOLOGIES_MAX"),
     Limit(

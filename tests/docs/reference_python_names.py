@@ -71,6 +71,7 @@ SECTIONS = {
         {
             "run_result": "what `Simulation.finish` returns",
             "report": "what `Simulation.report` returns",
+            "spawned": "what `Simulation.spawn` returns",
         },
     ),
     "A sky without nodes": (

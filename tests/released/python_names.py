@@ -57,6 +57,7 @@ HANDED = {
     "node_link": "sim.outcomes.node_state:ObservedLink",
     "run_result": "sim.outcomes.result:RunResult",
     "report": "sim.simulation:NotebookReport",
+    "spawned": "sim:Spawned",
     "route": "meshd.queries.answer:RouteAnswer",
     "route_leg": "meshd.queries.answer:RouteLeg",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",
@@ -122,7 +123,7 @@ def python_names(root: Path) -> list[str]:
     used = {*re.findall(r"\.(\w+)", shown), *re.findall(r"\b([A-Z_]+)=", shown)}
     called = set(re.findall(r"(\w+)\(", shown))
 
-    fixtures = re.findall(r"@pytest.fixture\ndef (\w+)", plugin)
+    fixtures = re.findall(r"@pytest.fixture\ndef ([a-z]\w*)", plugin)
     lines = [f"sim.pytest_plugin:{name}" for name in fixtures]
     for owner in _exported():
         lines += _describe(owner, None, is_called=True)

@@ -13,6 +13,8 @@ import psutil
 import pytest
 
 import sim.pytest_plugin
+from sim.pytest_support.journal import MeshJournalEntry
+from sim.pytest_support.reruns import RERUNS_MAX, ItemRun, shrink_faults
 
 pytestmark = pytest.mark.long
 
@@ -48,9 +50,10 @@ async def test_trio(mesh):
     await trio.sleep(0)
     assert any(arrives(mesh) for _ in range(60))
 
-async def test_one_driver_only(mesh):
+async def test_one_driver_only(mesh, make_mesh):
+    is_heap = mesh.driver == "heap"
     async with trio.open_nursery():
-        mesh.client("a") if mesh.driver == "heap" else mesh.state("a")
+        make_mesh({"members": ["a"]}, driver="heap", speed=2) if is_heap else mesh.state("a")
 
 def test_false_claim(mesh):
     assert any(arrives(mesh) for _ in range(60))
@@ -62,6 +65,97 @@ def test_interrupted(mesh):
     mesh.run_for(60)
 """
 """A user's tests, of which two pass, one is skipped, one fails and the last gets Ctrl-C."""
+
+OPENING = """
+import copy, multiprocessing, os, pickle, unittest
+import pytest, trio
+
+LAB = {"members": ["a", "b"], "cables": [{"between": ["a", "b"]}], "duration": "1m"}
+"""
+
+CLAIMS = """
+def lie(mesh):
+    mesh.claim(False, "pigs fly")
+
+def unpickled(mesh):
+    return pickle.loads(pickle.dumps(mesh))
+
+@pytest.mark.parametrize("clone", [copy.copy, unpickled, lambda mesh: mesh.copy().copy()])
+def test_failed_copy(make_mesh, clone):
+    lie(clone(make_mesh(LAB)))
+
+def test_failed_process(make_mesh):
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        pool.apply(lie, [make_mesh(LAB)])
+
+def skip_test(reason):
+    raise unittest.SkipTest(reason)
+
+@pytest.mark.parametrize("leave", [pytest.skip, pytest.xfail, skip_test])
+class TestLeaving:
+    def test_failed_test(self, make_mesh, leave):
+        lie(make_mesh(LAB))
+        leave("no GPU")
+
+    def test_failed_subtest(self, make_mesh, subtests, leave):
+        lie(make_mesh(LAB))
+        with subtests.test():
+            leave("no GPU")
+
+@pytest.mark.xfail(raises=KeyError)
+def test_failed_unlike_expected(make_mesh):
+    lie(make_mesh(LAB))
+    raise KeyError
+
+@pytest.mark.xfail(strict=True)
+def test_xfail_as_expected(make_mesh):
+    lie(make_mesh(LAB))
+
+def test_failed_swapped(make_mesh):
+    make_mesh(LAB).claim("pigs fly", False)
+
+@pytest.fixture
+def skipping(make_mesh):
+    lie(make_mesh(LAB).copy())
+    pytest.skip("no GPU")
+
+def test_error_in_setup(skipping): ...
+
+@pytest.fixture
+def outliving():
+    yield (meshes := [])
+    lie(*meshes)
+
+def test_error_in_teardown(outliving, make_mesh):
+    outliving.append(make_mesh(LAB).copy())
+"""
+"""A user's tests with false claims. The name of each begins with its right verdict."""
+
+SEEDS = """
+def test_without_a_mesh(): ...
+
+class TestSteady:
+    async def test_steady(self, make_mesh, tmp_path):
+        assert not vars(self) and not list(tmp_path.iterdir())
+        self.file = (tmp_path / "used").touch()
+        mesh = make_mesh(LAB)
+        mesh.random_faults(5)
+        mesh.run_for(5)
+
+def test_unsteady(make_mesh):
+    mesh = make_mesh(LAB)
+    mesh.run_for(3)
+    mesh.client("a").send("b", os.urandom(8) if mesh.seed == 4 else b"")
+
+async def test_fragile(make_mesh):
+    mesh = make_mesh(LAB)
+    faults = mesh.random_faults(20, kinds="flap") + mesh.copy().random_faults(20, kinds="crash")
+    assert len(faults) > 1, "another failure, which must not mislead the shrinker"
+    assert mesh.seed != 5 or all(each["do"] != "kill" for each in faults)
+"""
+"""A user's tests, of which one is not deterministic with seed 4, and one fails with seed 5."""
+
+CONFTEST = {"conftest.py": 'pytest_plugins = ["sim.pytest_plugin"]'}
 
 
 def run_pytest(folder: Path, files: dict[str, str], *arguments: str) -> str:
@@ -93,7 +187,7 @@ def test_the_example_passes_in_an_empty_project(tmp_path: Path):
 
 @pytest.mark.parametrize("driver", ["heap", pytest.param("real", marks=pytest.mark.extended)])
 def test_one_file_has_the_same_verdicts_under_both_drivers(tmp_path: Path, driver: str):
-    files = {"conftest.py": 'pytest_plugins = ["sim.pytest_plugin"]', "test_mine.py": SUITE}
+    files = {**CONFTEST, "test_mine.py": SUITE}
     said = run_pytest(tmp_path, files, "--mesh-driver", driver, "--mesh-seed", "7")
     assert "1 failed, 2 passed, 1 skipped in" in said, said
     assert "KeyboardInterrupt" in said
@@ -114,3 +208,41 @@ def test_the_options_of_real_daemons_do_not_skip_a_simulated_test(tmp_path: Path
     options = {"allow_commands": True, "logs": tmp_path, "processes": 1, "speed": 5}
     with make_mesh({"members": ["a", "b"]}, **options) as mesh:
         assert mesh.driver == "heap"
+
+
+@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests need pytest 9")
+def test_no_false_claim_passes(tmp_path: Path):
+    said = run_pytest(tmp_path, {**CONFTEST, "test_mine.py": OPENING + CLAIMS}, "-rfEx")
+    verdicts = re.findall(r"^(FAILED|ERROR|XFAIL) \S+::test_([a-z]+)", said, re.MULTILINE)
+    right = [name for verdict, name in verdicts if verdict.lower() == name]
+    assert right == ["failed"] * 12 + ["error"] * 2 + ["xfail"], said
+    assert "2 errors" in said, said
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("workers", ["0", "2"])
+def test_seeds_are_run_twice_and_their_failures_shrunk(tmp_path: Path, workers: str):
+    options = ["--mesh-seed=4", "--mesh-seeds=2", "--mesh-twice", "--mesh-shrink", "-n", workers]
+    said = run_pytest(tmp_path, {**CONFTEST, "test_mine.py": OPENING + SEEDS}, *options)
+    assert "2 failed, 5 passed in" in said, said
+    assert "not deterministic: two runs with --mesh-driver heap --mesh-seed 4 differ" in said
+    assert re.search(r"--mesh-seed 5; .*\nrandom faults of mesh 1:\n +mesh.do.*'cut'", said), said
+    fewest = said.partition("fewest faults")[2]
+    assert "fails in the same way with 2 of its" in fewest, said
+    assert re.search(r"of a copy of mesh 1:\n +mesh.do.*'kill'", fewest), said
+    assert len(list((tmp_path / "kept").rglob("mesh[0-9]*"))) == 1
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "options", ["--mesh-seeds=0", "--mesh-twice --mesh-driver=real", "--mesh-shrink --pdb"]
+)
+def test_options_that_cannot_work_are_refused(tmp_path: Path, options: str):
+    assert run_pytest(tmp_path, CONFTEST, *options.split()).startswith("ERROR: --")
+
+
+def test_the_shrinker_stops_at_its_limit():
+    entries = [MeshJournalEntry("fault", "mesh 1", {"at": at}) for at in range(RERUNS_MAX)]
+    passing = [ItemRun()] * RERUNS_MAX
+    text = shrink_faults(ItemRun(entries=entries, failure=("call",)), lambda omitted: passing.pop())
+    assert f"has stopped after {RERUNS_MAX} runs" in text

@@ -28,7 +28,8 @@ from meshd.apps.executor.schema import (
     OpenExecutorRequest,
 )
 from meshd.base.waits import Backoff
-from meshd.core import Event, JobCancelled, JobSubmitted
+from meshd.core import Event, JobCancelled
+from meshd.core.job_requests import WorkerSubmission
 from meshd.node.node import Node
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.placement.candidates import Candidate
@@ -111,8 +112,8 @@ class PoolHost(NamedTuple):
     """The rate of mission time against real time."""
 
 
-PoolEffect: TypeAlias = ExecutorReport | Event
-"""A report for the client, or an event for the node. A report of an end also closes that pipe."""
+PoolEffect: TypeAlias = ExecutorReport | WorkerSubmission | Event
+"""A report for the client, or an input for the node. A report of an end also closes that pipe."""
 
 
 @dataclass(slots=True, eq=False)
@@ -128,8 +129,6 @@ class PlacedWorker:
     submitted_at: Instant
     node: NodeId | None = None
     """The node that runs the worker. Before it starts, None if there are several choices."""
-    is_admitted: bool = False
-    """Whether the node has been seen to coordinate the worker's job."""
     epoch: int = 0
     """The epoch of the lease under which the worker started."""
     started_at: Instant | None = None
@@ -290,12 +289,9 @@ class ExecutorPool:
     def _review(self, worker: PlacedWorker, now: PoolTime) -> None:
         view = self._view(worker)
         if view is None:
-            if not worker.is_admitted and worker.ended_at is None:
-                raise MeshError("book-full", "the daemon has too many running jobs to add a worker")
             self._end(worker, now, "unknown-job", "its job was lost")
             del self.workers[worker.number]
             return
-        worker.is_admitted = True
         if worker.ended_at is not None:
             if view.row.status is not JobStatus.RUNNING:
                 del self.workers[worker.number]
@@ -572,7 +568,7 @@ class ExecutorPool:
         name = f"{self._spec.name[:80]} worker {index} ({job})"
         data = msgspec.msgpack.encode(replace(self._spec, name=name, placement=placement))
         self.workers[worker.number] = worker
-        self._effects.append(JobSubmitted(job, data))
+        self._effects.append(WorkerSubmission(job, data))
 
     def _assess(self, now: PoolTime) -> AssessedNodes:
         """Assess the known nodes as the scheduler would, and rule out those with a long gap."""

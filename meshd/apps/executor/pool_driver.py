@@ -13,7 +13,8 @@ import trio
 
 from meshd.apps.executor.pool import REVIEW_NS, ExecutorPool, PoolEffect, PoolHost, PoolTime
 from meshd.apps.executor.schema import ExecutorDemand, ExecutorReport, OpenExecutorRequest
-from meshd.core import BlobsHeld, JobSubmitted, OwnerKind
+from meshd.core import BlobsHeld, OwnerKind
+from meshd.core.job_requests import JobAdmitted, WorkerSubmission
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import reclaim_blobs
 from meshd.daemon.handlers.job_placement import assess_nodes
@@ -78,8 +79,8 @@ class PoolDriver:
                 if worker.number in self._pipes:
                     worker.pipe_error = self._pipes[worker.number][0].error
             effects = self.pool.wake(self._now(), wanted())
-            self._perform([each for each in effects if not isinstance(each, JobSubmitted)])
-            await self._submit([each for each in effects if isinstance(each, JobSubmitted)])
+            self._perform([each for each in effects if not isinstance(each, WorkerSubmission)])
+            await self._submit([each for each in effects if isinstance(each, WorkerSubmission)])
         for cid in sorted(self._pinned):
             self.unpin(cid)
 
@@ -149,17 +150,18 @@ class PoolDriver:
     def _now(self) -> PoolTime:
         return PoolTime(round(trio.current_time() * SECOND), self._context.clock.now())
 
-    async def _submit(self, jobs: list[JobSubmitted]) -> None:
+    async def _submit(self, jobs: list[WorkerSubmission]) -> None:
         try:
             for job in jobs:
                 if not self.pool.is_closing:
-                    self._context.check_store(len(job.spec))
-                    await self._context.driver.submit(job)
+                    facts = self._context.facts_for(size=len(job.spec))
+                    await self._context.ask(job, JobAdmitted, facts)
         except MeshError as error:
             self._perform(self.pool.fail(error, self._now()))
 
     def _perform(self, effects: list[PoolEffect]) -> None:
         for effect in effects:
+            assert not isinstance(effect, WorkerSubmission), "only `wake` adds workers"
             if not isinstance(effect, ExecutorReport):
                 self._context.driver.post(effect)
                 continue

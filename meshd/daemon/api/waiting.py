@@ -13,10 +13,13 @@ from starlette.requests import Request
 
 from meshd.daemon.api.http import error_response
 from meshd.host.adapters.processes import raise_file_limit
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+WAIT_MAX_S = 170.0
+"""Maximum duration of one long poll; a client that wants to wait longer repeats its request."""
 
 WAITERS_MAX = 2_048
 """Default maximum number of clients that may block on one operation at the same time."""
@@ -26,6 +29,13 @@ FOLLOWERS_MAX = 128
 
 FILES_SHARE = 8
 """Divisor of the file descriptor limit: one operation's waiting clients may use an eighth of it."""
+
+
+def check_wait(wait_s: float, wait_max_s: float | None = None) -> None:
+    """Raise "bad-request" unless a long poll is within its limit, by default `WAIT_MAX_S`."""
+    limit_s = wait_max_s or WAIT_MAX_S
+    if not 0 <= wait_s <= limit_s:
+        raise InputError("bad-request", f"wait_s must be from 0 to {limit_s:g}")
 
 
 class Waits(NamedTuple):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing
 from itertools import chain
 from typing import Literal
 
@@ -28,8 +28,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blob_owners import owners_of
 from meshd.daemon.holding import holding
-from meshd.host.adapters.blob_check import hash_file
-from meshd.host.adapters.disk_space import blob_too_large, disk_full
+from meshd.host.adapters.disk_space import blob_too_large
 from protocols import cid as cids
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
@@ -86,7 +85,7 @@ class BlobsApi:
             MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
         """
         sizes = {cids.check(cid, InputError): size for cid, size in request.blobs.items()}
-        with self._store.unreported.until_posted():
+        with self._store.until_posted():
             missing = await trio.to_thread.run_sync(self._store.prepare, sizes)
             for cid in sizes:
                 if (size := self._store.retain(cid)) is not None:
@@ -101,27 +100,9 @@ class BlobsApi:
                 "blob-too-large", "store-full", "disk-full" or "store-failed" if they cannot be
                 stored.
         """
-        store = self._store
-        size = 0
-        size_max = min(BLOB_BYTES_MAX, store.bytes_max)
-        path = store.fresh_path()
-        try:
-            async with await trio.open_file(path, "wb") as file:
-                async for chunk in chunks:
-                    size += len(chunk)
-                    if size > size_max:
-                        raise blob_too_large(size_max)
-                    await file.write(chunk)
-            cid, size, checksums = await trio.to_thread.run_sync(hash_file, path)
-            if expected not in (None, cid):
-                raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
-            store.adopt(path, cid, size, checksums)
-        except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise disk_full(store.folder) from error
-            raise MeshError("store-failed", f"cannot store the blob: {error.strerror}") from error
-        finally:
-            path.unlink(missing_ok=True)
+        size_max = min(BLOB_BYTES_MAX, self._store.bytes_max or BLOB_BYTES_MAX)
+        async with aclosing(_checked(chunks, size_max, expected)) as checked:
+            cid, size = await self._store.receive(checked)
         self._driver.post(BlobStored(cid, size))
         return StoredBlob(cid=cid, bytes=size)
 
@@ -250,6 +231,23 @@ class BlobsApi:
             code=code,
             event=event,
         )
+
+
+async def _checked(
+    chunks: AsyncIterator[bytes], size_max: int, expected: Cid | None
+) -> AsyncGenerator[bytes]:
+    """Pass on an upload, and raise if it is too large or does not have the expected CID."""
+    hasher = cids.Hasher()
+    size = 0
+    async for chunk in chunks:
+        size += len(chunk)
+        if size > size_max:
+            raise blob_too_large(size_max)
+        if expected is not None:
+            hasher.update(chunk)
+        yield chunk
+    if expected is not None and (cid := hasher.cid()) != expected:
+        raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
 
 
 class _Rate:

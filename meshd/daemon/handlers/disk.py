@@ -15,7 +15,7 @@ from meshd.core import OwnerKind
 from meshd.daemon.api.schema.disk import DiskPart, DiskUsage, PartKind
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blob_owners import kinds_of, owner_name
-from meshd.host.adapters.blob_store import PARTIAL_FOLDER
+from meshd.host.adapters.blob_store import BLOBS_FOLDER, PARTIAL_FOLDER
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.lost_store import STORE
@@ -69,7 +69,7 @@ class DiskApi:
             cid: self._blob_purpose(cid, finished, is_pinned=is_pinned)
             for cid, _, is_pinned in store.view()
         }
-        parts = await trio.to_thread.run_sync(_measure, context.home, store.folder.name, owners)
+        parts = await trio.to_thread.run_sync(_measure, context.home, BLOBS_FOLDER, owners)
         return DiskUsage(
             home=str(context.home),
             bytes=sum(part.bytes for part in parts),

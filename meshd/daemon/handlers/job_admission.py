@@ -32,6 +32,7 @@ def parse_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
+    context.laboratory.check_spec(spec)
     return spec
 
 

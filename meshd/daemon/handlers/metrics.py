@@ -25,6 +25,7 @@ from meshd.daemon.health import GROUPS_MAX, rarest_problems
 from meshd.daemon.pass_log import PassLog
 from meshd.daemon.sky_health import expiring_orbits
 from meshd.host.adapters.libp2p.links import Libp2pLinks
+from meshd.host.adapters.store import Store
 from meshd.scheduler.jobs.holder.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
@@ -48,11 +49,13 @@ class MetricsCollector(Collector):
         self,
         context: DaemonContext,
         links: Libp2pLinks,
+        store: Store,
         events: EventLog,
         applications: Applications,
         passes: PassLog,
     ) -> None:
         self._passes = passes
+        self._store = store
         self._applications = applications
         self._context = context
         self._open_links = links
@@ -113,7 +116,7 @@ class MetricsCollector(Collector):
             )
         handled = context.driver.handled
         yield _counter("meshd_events_handled", "Events that the node has handled.", handled)
-        commits = context.store.transactions
+        commits = self._store.transactions
         yield _counter("meshd_store_commits", "Transactions committed to the store.", commits)
         events = CounterMetricFamily(
             "meshd_told", "Events reported by `meshd events`, by event name.", labels=("event",)

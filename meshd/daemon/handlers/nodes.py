@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from statistics import median
 
 from msgspec.structs import asdict
@@ -30,12 +30,12 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
-from meshd.daemon.sandbox import runnable_kinds, sandbox_status
+from meshd.daemon.sandbox import sandbox_status
 from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind
 from meshd.daemon.sky_rules import describe_rules
-from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
+from meshd.host.adapters.libp2p.links import LinkInfo
 from meshd.host.backup.home_files import RESTORED
 from meshd.network.forwarding.neighbours import Neighbour
 from meshd.node.requests.job_admission import drained_nodes
@@ -56,7 +56,7 @@ class NodesApi:
     def __init__(
         self,
         context: DaemonContext,
-        links: Libp2pLinks,
+        open_links: Callable[[], Iterable[LinkInfo]],
         events: EventLog,
         is_stopping: Callable[[], bool],
     ) -> None:
@@ -64,7 +64,7 @@ class NodesApi:
         self._context = context
         self._node = context.node
         self._names = context.names
-        self._links = links
+        self._open_links = open_links
         self._events = events
         record = SavedFile(context.home / RESTORED, RestoreRecord, context.restore_failures)
         self._restored = record.restore("the status omits the last restore", "delete the file")
@@ -110,7 +110,7 @@ class NodesApi:
             slots=context.config.slots,
             memory_mb=node.config.work.memory_mb,
             memory_configured=node.config.work.is_memory_configured,
-            kinds=list(runnable_kinds(context.config, context.sandbox)),
+            kinds=list(node.config.work.kinds),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=context.config.accepts_remote_jobs,
             running=self._count_runs(RunState.RUNNING),
@@ -233,7 +233,7 @@ class NodesApi:
         waits_ns = queue_waits_ns(self._context)
         links = [
             self._link(info, neighbours.get(info.link), waits_ns.get((self._context.me, info.node)))
-            for info in self._links.peers()
+            for info in self._open_links()
         ]
         return sorted(links, key=lambda link: (link.name, link.node, link.since))
 

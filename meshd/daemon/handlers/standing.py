@@ -32,6 +32,7 @@ from meshd.daemon.api.schema.standing import (
     StandingSummary,
     StartStandingRequest,
 )
+from meshd.daemon.api.waiting import check_wait
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import (
     parse_spec,
@@ -128,6 +129,7 @@ class StandingApi:
 
         A result that is being repaired holds back the later ones.
         """
+        check_wait(request.wait_s, self._context.laboratory.long_poll_max_s)
         job = self._find(name)
         after = job.row.released - job.row.expired if request.after is None else request.after
         if after > job.last:

@@ -20,7 +20,7 @@ import errno
 import itertools
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
@@ -33,6 +33,7 @@ from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
     allocated_bytes,
     block_bytes,
+    disk_full,
     free_bytes,
 )
 from meshd.host.adapters.partial_blob import HELD, PartialBlob, SyncFailed
@@ -41,6 +42,9 @@ from meshd.host.adapters.unreported_blobs import UnreportedBlobs
 from protocols import cid as cids
 from protocols.errors import MeshError
 from protocols.types import Cid
+
+BLOBS_FOLDER = "blobs"
+"""Name of the blob store's folder in a daemon's home."""
 
 PARTIAL_FOLDER = "partial"
 """Name of the folder, inside a blob store, for downloads, uploads and outputs in progress."""
@@ -299,6 +303,10 @@ class BlobStore:
         """Return a block in which `release` spares the blobs that the node may not know of."""
         return self.unreported.batch()
 
+    def until_posted(self) -> AbstractContextManager[None]:
+        """Return a block that protects the blobs which it pins, until it has told the node."""
+        return self.unreported.until_posted()
+
     def release(self, cid: Cid) -> None:
         """Mark a blob as no longer needed, so that it may be evicted. Discard it if incomplete."""
         with self._lock:
@@ -429,6 +437,29 @@ class BlobStore:
             with suppress(OSError):
                 path.unlink()
         return cid
+
+    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+        """Store a stream as a blob, unless the stream raises. Return its content id and size.
+
+        Raises:
+            MeshError: "disk-full", or an error of `adopt`.
+        """
+        import trio  # Commands that only read a stopped daemon's store do not load it.
+
+        path = self.fresh_path()
+        try:
+            async with await trio.open_file(path, "wb") as file:
+                async for chunk in chunks:
+                    await file.write(chunk)
+            cid, size, checksums = await trio.to_thread.run_sync(hash_file, path)
+            self.adopt(path, cid, size, checksums)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                raise disk_full(self.folder) from error
+            raise MeshError("store-failed", f"cannot store the blob: {error.strerror}") from error
+        finally:
+            path.unlink(missing_ok=True)
+        return cid, size
 
     def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
         """Make room for a set of blobs, pin those that are stored and intact, and return the rest.

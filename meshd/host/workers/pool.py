@@ -25,7 +25,6 @@ import shutil
 import stat
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
@@ -106,7 +105,8 @@ _STOPPED = ("stopped", "it was stopped on request")
 class ShardWorkers:
     """One daemon's `WorkerPort`, which runs its shards on a shared `WorkerPool`.
 
-    Results, logs and checkpoints are reported as events through `post`.
+    Results, logs and checkpoints are reported as events through `post`. Without `has_live_logs`,
+    a log is posted only when its run ends, so that its pieces do not depend on timing.
     """
 
     def __init__(
@@ -119,7 +119,9 @@ class ShardWorkers:
         accelerators: tuple[str, ...] = (),
         pythons: NodePythons | None = None,
         queued_behind: QueuedBehind = lambda run: (),
+        has_live_logs: bool = True,
     ) -> None:
+        self._has_live_logs = has_live_logs
         self.batches = RunBatches(blobs, queued_behind)
         self.pool = pool
         self.pythons = pythons or NodePythons(
@@ -157,6 +159,7 @@ class ShardWorkers:
             self.batches,
             self.inject_upset,
             self.accelerators,
+            self._has_live_logs,
         )
         early = self.batches.take_result(shard)
         if early is not None and early.data is not None:
@@ -204,8 +207,6 @@ class WorkerPool:
         size: The number of slots. The default is one per usable CPU core.
         queue_max: The maximum number of queued shards.
         scratch: The parent of the workers' temporary folder; by default the system's.
-        busy: Returns a context manager that is held while a worker starts or runs a shard. A
-            simulation uses it to pause its clock.
         sandbox: The sandbox of the pool's shards. By default they are not confined.
     """
 
@@ -214,13 +215,13 @@ class WorkerPool:
         size: int | None = None,
         queue_max: int = QUEUE_MAX,
         scratch: Path | None = None,
-        busy: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
         sandbox: Sandbox | None = None,
     ) -> None:
         self.sandbox = sandbox or Sandbox()
         self.size = size or usable_cores()
         self.network = HostNetwork()
-        self._busy = busy
+        self.folder: Path | None = None
+        """The workers' temporary folder, or None until the pool runs."""
         self.queue_max = queue_max
         self._scratch = scratch
         self._queue: deque[_Run] = deque()
@@ -270,6 +271,7 @@ class WorkerPool:
         name = "meshd-workers"
         root = self._scratch
         with scratch_folder(name, root) if root else shared_scratch_folder(name) as folder:
+            self.folder = folder
             self.sandbox.hide(folder, *jobs_folders())
             try:
                 async with trio.open_nursery() as nursery:
@@ -320,7 +322,6 @@ class WorkerPool:
                 run = self._queue.popleft()
                 worker = commands if run.shard.kind == "command" else runtimes
                 with contextlib.ExitStack() as cleanup:
-                    cleanup.enter_context(self._busy())
                     cleanup.callback(run.remove_output)
                     finished = await run.run_in(worker)
                     is_own_memory = finished.code == "memory-limit" and run.shard.kind != "command"
@@ -348,8 +349,7 @@ class WorkerPool:
 
     async def _start(self, worker: WorkerProcess) -> None:
         try:
-            with self._busy():
-                await worker.start()
+            await worker.start()
         except (MeshError, OSError) as error:
             # The next shard retries the start, and reports the error if that fails too.
             self._start_failure = _worker_failure(error)
@@ -380,6 +380,7 @@ class _Run:
     batches: RunBatches
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
+    has_live_logs: bool = True
     stopped: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
@@ -549,7 +550,8 @@ class _Run:
             if shard.checkpoint_ns:
                 await checkpoints.poll(worker.run_folder, now)
             if now >= stderr_due:
-                self._post_logs(worker)
+                if self.has_live_logs:
+                    self._post_logs(worker)
                 stderr_due = now + _STDERR_S
             reason = await self._reason_to_kill(worker, now, begun, deadline)
             if reason is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from random import Random
 
@@ -120,6 +120,8 @@ class LetterOutbox:
         self._ids = PacketIds(me, PacketLabel.LETTERS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas()
+        self.on_posted: Callable[[LetterPosted], None] | None = None
+        """An observer of each letter that the outbox accepts."""
         self.refusals: dict[PacketId, str] = {}
         """The latest error code of each undelivered letter that its receiver has refused."""
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
@@ -189,6 +191,8 @@ class LetterOutbox:
         rows.append(Persist(LETTER_ROW.prefix + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
         self._quotas.add(event.destination, letter)
+        if self.on_posted:
+            self.on_posted(event)
         return [*rows, LetterKept(letter.id), *self._send(self._sending[letter.id], now)]
 
     def _rejection(self, event: LetterPosted, now: Instant) -> str:

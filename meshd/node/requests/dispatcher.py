@@ -49,6 +49,8 @@ class RequestDispatcher(DeadlineReporter):
         """The unanswered requests by id."""
         self.performed: tuple[PerformedEvent, ...] = ()
         """The changes made by requests in the node's latest event, for ledgers and checkers."""
+        self.on_performed: Callable[[PerformedEvent], None] | None = None
+        """An observer of each such change, which is called before its effects are performed."""
         self.on_fault: Callable[[Exception], None] | None = None
         """Receives a procedure's unexpected exception. Without it, the node raises that."""
         self._ready: list[tuple[int, object]] = []
@@ -150,6 +152,8 @@ class RequestDispatcher(DeadlineReporter):
             if not isinstance(step, WaitUntil | WaitForAcceptance):
                 value = self._perform(step, now)
                 self.performed += (PerformedEvent(self.open[key].request, step, value),)
+                if self.on_performed:
+                    self.on_performed(self.performed[-1])
                 effects += value
             elif isinstance(step, WaitUntil) and step.holds():
                 value = True

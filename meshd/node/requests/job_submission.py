@@ -13,6 +13,7 @@ from meshd.core import JobSubmitted
 from meshd.core.job_requests import (
     JobAdmitted,
     JobSubmission,
+    WorkerSubmission,
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_acceptance import (
@@ -37,7 +38,7 @@ from meshd.node.requests.job_lookup import find_job, whole_id
 from meshd.node.requests.job_start import start_warnings
 from meshd.node.requests.job_waits import JobWaits
 from meshd.node.requests.procedure import Procedure
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec, OutputsOf
 from protocols.types import SECOND, JobId
 
@@ -78,6 +79,15 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
     risk = "the job's results stay here, and without other guardians the job ends with it"
     warnings += retirement_warnings(context, risk, deadline)
     return _admitted(context, event.job, warnings, existing=False)
+
+
+def submit_worker(context: RequestContext, request: WorkerSubmission) -> Procedure[JobAdmitted]:
+    """Start the job of an executor's worker. It has one guardian, so it is decided at once."""
+    context.facts.check_store()
+    yield JobSubmitted(request.job, request.spec, user=context.caller.user or UNSET)
+    if context.node.scheduler.coordinator.find(request.job) is None:
+        raise MeshError("book-full", "the daemon has too many running jobs to add a worker")
+    return JobAdmitted(request.job)
 
 
 def named_jobs(

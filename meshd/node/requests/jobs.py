@@ -13,6 +13,7 @@ from meshd.core.job_requests import (
     JobRetry,
     JobSubmission,
     RunsInspection,
+    WorkerSubmission,
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_cancellation import cancel_job
@@ -20,11 +21,12 @@ from meshd.node.requests.job_inspection import inspect_job
 from meshd.node.requests.job_removal import remove_jobs
 from meshd.node.requests.job_retry import retry_job
 from meshd.node.requests.job_runs import inspect_runs
-from meshd.node.requests.job_submission import submit_job
+from meshd.node.requests.job_submission import submit_job, submit_worker
 from meshd.node.requests.procedure import Procedure
 
 PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]] = {
     JobSubmission: submit_job,
+    WorkerSubmission: submit_worker,
     JobRetry: retry_job,
     JobCancellation: cancel_job,
     JobDeletion: remove_jobs,

@@ -118,3 +118,9 @@ def test_the_calls_of_a_crashed_node_are_answered_elsewhere() -> None:
     (log,) = logs_of(stored("worker-lost"))
     assert is_answered(log)
     assert max(log.runs.values()) == 2
+
+
+def test_an_executor_fails_if_its_node_refuses_a_worker(monkeypatch) -> None:
+    monkeypatch.setattr("meshd.scheduler.jobs.coordinator.coordinator.JOBS_MAX", 0)
+    (log,) = logs_of(passes(10, MAP, ("station", "a", 0, 1_000)))
+    assert log.failure == "book-full: the daemon has too many running jobs to add a worker"

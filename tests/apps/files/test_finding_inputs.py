@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshd.client.machine import ClientMachine
 from meshd.client.published import held_file_finder
 from protocols.errors import MeshError
 
@@ -20,7 +21,7 @@ def find(*nodes: str, gone: str = "", nearby_only: bool = False) -> tuple[list[s
         "nearby_only": nearby_only,
         "warnings": ["a list is old"],
     }
-    finder = held_file_finder(SimpleNamespace(get=lambda path: answer))
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer, machine=ClientMachine()))
     files, warnings = finder("x", nodes, False)
     return [file.node for file in files], warnings
 
@@ -43,11 +44,10 @@ def test_a_job_in_a_lattice_must_name_the_nodes_to_search():
         find(nearby_only=True)
 
 
-def find_during_gossip(monkeypatch, known_s: float, listed_s: float) -> list[str]:
+def find_during_gossip(known_s: float, listed_s: float) -> list[str]:
     """Look up a file of node c, whose presence and list arrive at these times of a fake clock."""
     slept: list[float] = []
     clock = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
-    monkeypatch.setattr("meshd.client.published.time", clock)
 
     def get(path):
         is_listed = sum(slept) >= listed_s
@@ -60,17 +60,18 @@ def find_during_gossip(monkeypatch, known_s: float, listed_s: float) -> list[str
             "warnings": [],
         }
 
-    return [file.node for file in held_file_finder(SimpleNamespace(get=get))("x", (), False).files]
+    finder = held_file_finder(SimpleNamespace(get=get, machine=clock))
+    return [file.node for file in finder("x", (), False).files]
 
 
-def test_a_job_finds_the_first_file_of_a_node_that_has_only_just_linked(monkeypatch):
-    assert find_during_gossip(monkeypatch, known_s=0.3, listed_s=4) == ["c"]
+def test_a_job_finds_the_first_file_of_a_node_that_has_only_just_linked():
+    assert find_during_gossip(known_s=0.3, listed_s=4) == ["c"]
 
 
 @pytest.mark.parametrize(("known_s", "listed_s"), [(2, 2), (0, 6)])
-def test_a_job_waits_only_briefly_for_its_files(monkeypatch, known_s, listed_s):
+def test_a_job_waits_only_briefly_for_its_files(known_s, listed_s):
     with pytest.raises(MeshError, match="no published file matches"):
-        find_during_gossip(monkeypatch, known_s, listed_s)
+        find_during_gossip(known_s, listed_s)
 
 
 def find_output(gone: str) -> list[str]:
@@ -82,7 +83,7 @@ def find_output(gone: str) -> list[str]:
         "nearby_only": False,
         "warnings": [],
     }
-    finder = held_file_finder(SimpleNamespace(get=lambda path: answer))
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer, machine=ClientMachine()))
     files, warnings = finder("x", (), False)
     assert not warnings
     return [file.node for file in files]

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from unittest.mock import AsyncMock
 
+import msgspec
+
 from meshd.core import JobRetried
 from meshd.core.answers import RequestRefusal
-from meshd.core.job_requests import RunsInspection, StartPrediction
+from meshd.core.job_requests import RunsInspection, StartPrediction, WorkerSubmission
 from meshd.core.requests import NODE_OWNER, RequestCaller
 from meshd.node.requests import (
     dispatcher,
@@ -127,6 +129,22 @@ async def job_without_its_blob(mesh):
 async def job_on_a_full_disk(mesh):
     mesh.assume(store_refusal=FULL_DISK)
     return await submit(mesh)
+
+
+async def submit_worker(mesh):
+    return await mesh.ask("a", WorkerSubmission("x-1", msgspec.msgpack.encode(spec_of())), "")
+
+
+@row("disk-full", "no room")
+async def worker_on_a_full_disk(mesh):
+    mesh.assume(store_refusal=FULL_DISK)
+    return await submit_worker(mesh)
+
+
+@row("book-full", "to add a worker")
+async def worker_beside_too_many_jobs(mesh):
+    mesh.patch("meshd.scheduler.jobs.coordinator.coordinator.JOBS_MAX", 0)
+    return await submit_worker(mesh)
 
 
 @row("book-full", "book-full")

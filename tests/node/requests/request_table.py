@@ -80,7 +80,10 @@ class TableMesh:
         raise NotImplementedError
 
     async def ask(self, at: str, body: UserRequest, path: str, json=None, method="POST") -> Answer:
-        """Make one request, given both as the node takes it and as its route below `/v1` does."""
+        """Make one request, given both as the node takes it and as its route below `/v1` does.
+
+        A request with an empty path has no route: an application of the daemon makes it.
+        """
         raise NotImplementedError
 
     def id_of(self, name: str) -> NodeId:
@@ -173,6 +176,9 @@ class SocketMesh(TableMesh):
         await until(condition)
 
     async def ask(self, at: str, body: UserRequest, path: str, json=None, method="POST") -> Answer:
+        if not path:
+            context = self.daemons[at].context
+            return await context.driver.request(body, context.caller, context.facts_for())
         socket = str(find_socket(self.daemons[at].home))
         transport = httpx.AsyncHTTPTransport(uds=socket, verify=False)
         content = None if json is None else msgspec.json.encode(json)

@@ -187,7 +187,7 @@ def test_meshsim_repeats_the_pauses_names_the_homes_and_keeps_the_logs(
         ({"link": {"loss": 0.1}}, {}, Unsupported, "link.loss"),
         ({"timeline": [{"do": "wipe", "nodes": "a"}]}, {}, Unsupported, "wipe"),
         ({"mode": "flows"}, {}, Unsupported, "whole daemons"),
-        ({}, {"driver": "heap", "allow_commands": True}, Unsupported, "allow_commands"),
+        ({}, {"driver": "heap", "speed": 2}, Unsupported, "speed"),
         ({}, {"driver": "full"}, ScenarioError, "not 'full'"),
         ({}, {"allow_commands": "no"}, ScenarioError, "True or False"),
         ({}, {"speed": 11}, InputError, "at most 10"),
@@ -198,11 +198,6 @@ def test_only_a_limit_of_the_driver_counts_as_unsupported(changes, keys, kind, t
     with pytest.raises(InputError, match=text) as caught:
         Simulation(PAIR | changes, **{"driver": "real", **keys})
     assert caught.type is kind
-
-
-def test_simulated_nodes_have_no_client():
-    with Simulation(PAIR) as mesh, pytest.raises(Unsupported, match='driver="real"'):
-        mesh.client("a")
 
 
 def test_a_false_claim_warns_unless_its_verdict_was_asked_for():

@@ -24,6 +24,9 @@ WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_
 TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
 """The metrics of a language model. `test_token_costs.py` works them out by hand."""
 
+CLIENT_METRICS = {metric for metric in METRICS if metric.startswith("client_")}
+"""The metrics that need a client. `test_client_metrics.py` works them out by hand."""
+
 
 class Case(NamedTuple):
     scenario: str
@@ -306,7 +309,9 @@ def test_metrics_have_the_values_worked_out_by_hand(name):
 
 def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
-    assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS == set(METRICS)
+    assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS | CLIENT_METRICS == set(
+        METRICS
+    )
 
 
 @pytest.mark.long

@@ -95,7 +95,7 @@ class StandingResultsRequest(Request, frozen=True):
 
     after: Annotated[int, Meta(ge=0)] | None = None
     """Number of the last result that the client has. By default, the last that it released."""
-    wait_s: Annotated[float, Meta(ge=0, le=170)] = 0.0
+    wait_s: float = 0.0
     """Maximum time to wait for a result, from 0 to 170 seconds."""
 
 

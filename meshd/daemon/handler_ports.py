@@ -1,0 +1,73 @@
+"""The interfaces that handlers need of their host, which is a real machine or a simulated one."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Protocol
+
+from meshd.core.blob_ledger import BlobLedger
+from meshd.core.ports import BlobPort
+from meshd.daemon.api.schema import Problem
+from protocols.types import Cid
+
+
+class AddressPort(Protocol):
+    """The addresses at which other nodes reach this one."""
+
+    @property
+    def announced(self) -> tuple[str, ...]:
+        """The addresses that the node announces."""
+
+    @property
+    def problems(self) -> Sequence[Problem]:
+        """A problem for each configured address on which the node cannot listen."""
+
+
+class HandlerBlobPort(BlobPort, Protocol):
+    """A blob store, with the calls that handlers make besides those of a node's driver.
+
+    A method that needs room raises `MeshError` "blob-too-large" or "store-full" if there is none.
+    """
+
+    ledger: BlobLedger
+    """The store's accounts, which handlers only read."""
+
+    @property
+    def bytes_max(self) -> int:
+        """The capacity in bytes of disk space, or 0 for no limit."""
+
+    @property
+    def bytes_used(self) -> int:
+        """The disk space of all blobs, including cached and incomplete ones."""
+
+    def has(self, cid: Cid) -> bool:
+        """Return whether a complete blob is stored, without verifying it."""
+
+    def get(self, cid: Cid) -> bytes | None:
+        """Return the verified content of a blob, or None if it is missing or damaged."""
+
+    def is_lost(self, cid: Cid) -> bool:
+        """Return whether a blob is missing because of recent damage."""
+
+    def view(self) -> tuple[tuple[Cid, int, bool], ...]:
+        """Return (cid, size, pinned) for every complete blob, sorted."""
+
+    def using(self, *names: Cid) -> AbstractContextManager[tuple[Path, ...]]:
+        """Return a block that protects blobs from eviction, and gives their paths for a worker."""
+
+    def until_posted(self) -> AbstractContextManager[None]:
+        """Return a block that protects the blobs which it pins, until it has told the node."""
+
+    def put(self, data: bytes) -> Cid:
+        """Store a complete blob and return its content id."""
+
+    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+        """Store a stream as a blob, unless the stream raises. Return its content id and size."""
+
+    def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
+        """Make room for a set of blobs, pin those that are intact, and return the rest."""
+
+    def make_room(self, size: int) -> None:
+        """Evict cached blobs until a blob of `size` bytes fits."""

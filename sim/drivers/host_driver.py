@@ -1,0 +1,76 @@
+"""The driver through which a daemon's handlers and applications reach a simulated node."""
+
+from __future__ import annotations
+
+import trio
+
+from meshd.core import (
+    BlobsHeld,
+    BlobStored,
+    Effect,
+    ElementsReceived,
+    Event,
+    Note,
+    RowsRead,
+    SkyVersionsHeld,
+)
+from meshd.daemon.driver import Driver, Observed
+from protocols.types import SECOND
+from sim.engine.host import Host
+from sim.world import World
+
+FIRST_REQUEST = 1 << 40
+"""The first id of a handler's requests. Those of the scenario count from 0."""
+
+
+class HostDriver(Driver):
+    """A daemon's `Driver` for one life of a host. The simulator runs the node in its place."""
+
+    def __init__(self, world: World, host: Host) -> None:
+        super().__init__(host.running)
+        self._world = world
+        self._host = host
+        self._posted = self._taken = FIRST_REQUEST
+
+    def post(self, event: Event) -> None:
+        if self._host.node is not self.node:  # Tasks still clean up after a crash.
+            return
+        if isinstance(event, BlobsHeld):
+            self._host.model_blobs.update(event.cids)
+        self._enqueue(event)
+        if isinstance(event, BlobStored):  # A release spares the blobs of injected events.
+            self._world.inject(self._host, event)
+        else:
+            self._world.post(self._host, event)
+
+    def on_event(self, event: Event) -> None:
+        """Follow an event that the simulator is about to give to the node."""
+        self.handled += 1
+        if self._inbox and self._inbox[0] is event:
+            self._next()
+        if isinstance(event, Observed):
+            self._notify(event)
+        if self._progress:
+            self._progress.unpark_all()
+
+    def on_effect(self, effect: Effect) -> None:
+        """Pass on something that the node reports. The simulator itself follows the sky."""
+        if isinstance(effect, ElementsReceived):
+            self._notify(effect)
+        elif not isinstance(effect, SkyVersionsHeld):
+            self._report(effect)
+
+    async def wait_for_commits(self) -> None:
+        if self._host.disk.unsynced:
+            await trio.sleep(self._world.options.commit_ns / SECOND)
+
+    async def read_rows(self, keys: tuple[str, ...]) -> RowsRead:
+        return self._world.rows_at(self._host, keys)
+
+    def report(self, note: Note) -> None:
+        self.on_notification(note)
+        self._world.recorder.record(note, self._world.now)
+        is_takeover = note.code == "model-taken-over"
+        self._world.sometimes("a standby took over as a model's controller", is_takeover)
+        if note.code == "model-cancelled":
+            self._world.sometimes(f"a model was cancelled: {note.fields['reason']}")
