@@ -9,6 +9,7 @@ from meshd.network.forwarding.echo import PONG_PORT
 from meshd.network.forwarding.forwarder import REPORT_PORT
 from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
+from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet
@@ -71,8 +72,16 @@ class Leftovers:
         is_fresh = self._simulator.now <= packet.sent_at + EXPIRY_SLACK_NS
         if packet.port == REPORT_PORT and is_fresh and self._gone:
             return True  # A packet for a node that is gone may have just expired.
+        if packet.port == SERVICE_GUARD_PORT and is_fresh and self._has_endless_service():
+            return True  # Its guardians exchange heartbeats.
         is_periodic = host.config.lattice is not None and packet.port in LATTICE_PORTS
         return is_periodic or packet.destination in self._gone
+
+    def _has_endless_service(self) -> bool:
+        """Return whether a service with guardians runs until it is stopped, as a client's does."""
+        nodes = (host.node for host in self._simulator.hosts.values() if host.node)
+        groups = (group for node in nodes for group in node.guarded.view())
+        return any(group.is_active and not group.definition.turns for group in groups)
 
     def _is_for_stuck_job(self, packet: Packet) -> bool:
         """Return whether a packet is sent for a job that may be stuck."""
@@ -112,10 +121,12 @@ class Leftovers:
             is_fine = self._is_held_by_stuck_job(node, fetch.cid)
             require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
-        going = [service.name for service in node.services.view() if not service.row.stopped]
+        finite = (service for service in node.services.view() if service.row.turns)
+        going = [service.name for service in finite if not service.row.stopped]
         if going and not waive(self._reached, Waiver.LOST_SERVICE, "results" in host.waived):
             self._require_none(going, "a service completes all its turns", host)
-        for group in (group for group in node.guarded.view() if group.is_active):
+        active = (group for group in node.guarded.view() if group.is_active)
+        for group in (group for group in active if group.definition.turns):
             is_lost = is_beyond_promise(group, self._simulator.disk_faults, self._gone)
             is_excused = waive(self._reached, Waiver.LOST_SERVICE, is_lost)
             require(is_excused, "a service completes all its turns", host.name, group.committed)
