@@ -1,11 +1,13 @@
-"""Compares the examples of all-reduce and federated averaging with calculations by hand."""
+"""Compares the examples of all-reduce and federated averaging with direct calculations."""
 
 from __future__ import annotations
 
 import numpy as np
 import pytest
 
-from sim.examples import all_reduce, federated
+from meshd.examples import DIGITS
+from meshd.examples.perceptron import Weights, adam_steps, initial_weights, load_split
+from sim.examples import all_reduce, federated, federated_digits
 from sim.simulation import Simulation
 
 pytestmark = pytest.mark.long
@@ -55,3 +57,28 @@ def test_a_round_of_averaging_ends_with_the_pass_of_its_last_satellite():
             weight = federated.run_round(mesh, weight)
             assert weight == pytest.approx(expected)
             assert mesh.now_s == pytest.approx(end_s, abs=1)
+
+
+def averaged_without_a_mesh(rounds: int) -> Weights:
+    """Return the weights of FedAvg on ten shares of the digits, computed in a plain loop."""
+    images, labels = load_split(DIGITS, held_out=False)
+    randoms = [np.random.default_rng(rank) for rank in range(10)]
+    weights = initial_weights(np.random.default_rng(0))
+    for _ in range(rounds):
+        updates = [
+            adam_steps(weights, images[rank::10], labels[rank::10], federated_digits.STEPS, random)
+            for rank, random in enumerate(randoms)
+        ]
+        weights = np.mean(updates, axis=0)
+    return weights
+
+
+@pytest.mark.parametrize("lasers", [True, pytest.param(False, marks=pytest.mark.extended)])
+def test_weights_trained_in_orbit_equal_those_trained_without_a_mesh(lasers: bool):
+    last = federated_digits.train(2, lasers=lasers)[-1]
+    assert np.array_equal(last.weights, averaged_without_a_mesh(2))
+    training_h = 2 * federated_digits.TRAINING_S / 3600
+    if lasers:
+        assert last.hours == pytest.approx(training_h, rel=0.1)
+    else:
+        assert last.hours > 5 * training_h
