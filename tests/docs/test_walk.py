@@ -4,7 +4,8 @@ The reader's home is empty. Two things are replaced, so that a mesh of the perso
 is left alone: the folder /tmp/mesh, and fixed ports. `pytest -s` shows what the commands print.
 
 If a page shows the output of a deterministic `meshsim` command, the command must print that output,
-apart from wall times and rates. A line `...` stands for any number of omitted lines.
+apart from wall times and rates. A line `...` stands for any number of omitted lines. A run of
+`pytest` must pass and fail as many tests as the page shows.
 """
 
 from __future__ import annotations
@@ -62,6 +63,8 @@ WALL_CLOCK = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 """The figures that depend on the machine's speed. A group holds the text before such a figure."""
+TEST_COUNTS = re.compile(r"^(\d+ (?:failed|passed).*) in [\d.]+s", re.MULTILINE)
+"""The last line of `pytest -q`. The group holds the number of tests with each outcome."""
 KEEPS_RUNNING = "Ctrl-C ends it"
 """What a command prints when it is ready for the commands of another terminal."""
 INHERITED = ("PYTHONPATH", "NUMBA_CACHE_DIR")
@@ -151,6 +154,12 @@ def test_only_wall_times_and_marked_omissions_may_differ_in_a_simulation(
     assert fault_of(step, 0, SUMMARY) == fault
 
 
+def test_a_page_may_show_failing_tests_if_as_many_fail() -> None:
+    step = Step("pytest -q", "...\n1 failed, 2 passed in 3.43s\n")
+    assert fault_of(step, 1, "..F\n1 failed, 2 passed in 61.20s (0:01:01)\n") is None
+    assert fault_of(step, 0, "...\n3 passed in 3.43s\n") == "other outcomes of tests"
+
+
 def test_a_command_in_another_terminal_runs_until_ctrl_c(tmp_path: Path) -> None:
     server = (
         "import os, signal; signal.signal(signal.SIGINT, lambda *_: os._exit(3)); "
@@ -199,6 +208,8 @@ def shell_line(step: Step, out: Path) -> str:
 
 
 def fault_of(step: Step, code: int, printed: str) -> str | None:
+    if counts := TEST_COUNTS.findall(step.shown):
+        return None if TEST_COUNTS.findall(printed) == counts else "other outcomes of tests"
     errors = ERROR.findall(step.shown)
     if ERROR.findall(printed) != errors or "Traceback" in printed:
         return "unexpected error, or none"
