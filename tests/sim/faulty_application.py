@@ -6,7 +6,6 @@ Programs on three nodes exchange letters and submit real shards, of which some f
 from __future__ import annotations
 
 import json
-import os
 import sys
 
 import trio
@@ -67,7 +66,5 @@ def run_seed(seed: int) -> dict[str, object]:
 
 
 if __name__ == "__main__":
-    # A function's job inherits this variable as an input. This process keeps its own hash seed.
-    os.environ.pop("PYTHONHASHSEED", None)
     for argument in sys.argv[1:]:
         sys.stdout.write(json.dumps(run_seed(int(argument))) + "\n")

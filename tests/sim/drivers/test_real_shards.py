@@ -89,6 +89,44 @@ def test_a_shard_takes_its_estimate_divided_by_its_nodes_speed(mesh: Simulation)
     assert 55 < mesh.now_s < 57
 
 
+@pytest.mark.extended
+def test_a_shard_waits_for_power_as_a_modelled_one_does() -> None:
+    def finished_s(charge: float, *, is_real: bool) -> float:
+        node = {"slots": 1, "craft": "cubesat", "start_charge": charge}
+        scenario = {"constellation": "D:550:53:1/1/0", "node": node, "duration": "6h"}
+        with Simulation(scenario, allow_commands=True) as mesh:
+            mesh.run_for(5)
+            [name] = mesh.names
+            if is_real:
+                job = Job(command=["echo", "done"], estimate_s=30, deadline_s=20_000)
+                assert mesh.client(name).run(job) == [b"done\n"]
+                return mesh.now_s
+            job = mesh.submit(name, name, shards=1, estimate_s=30, deadline_s=20_000)
+            while mesh.job(job).status != "completed" and mesh.now_s < 20_000:
+                mesh.run_for(5)
+            return mesh.now_s
+
+    drained_s = finished_s(0.65, is_real=True)
+    assert drained_s == pytest.approx(finished_s(0.65, is_real=False), abs=6)
+    assert drained_s > finished_s(1.0, is_real=False) + 60
+
+
+def test_a_job_says_which_input_it_awaits_behind_a_rebooting_relay() -> None:
+    line = TRIANGLE | {"cables": TRIANGLE["cables"][:2]}
+    with Simulation(line, allow_commands=True) as mesh:
+        mesh.run_for(5)
+        client = mesh.client("a")
+        mesh.client("c").publish("raw/1", b"pixels")
+        job = shell("cat", published="raw/*", placement=Placement(nodes=["a"]), retries=0)
+        mesh.run_for(5)
+        client.files("raw")
+        mesh.do("kill", nodes="b", lasting=240)
+        name = client.submit(job)
+        mesh.run_for(150)
+        assert "could not be fetched from c" in client.job(name)["message"]
+        assert client.wait(name)["status"] == "completed"
+
+
 def test_wall_s_limits_simulated_time(mesh: Simulation) -> None:
     with pytest.raises(MeshError, match="wall-limit"):
         mesh.client("a").run(shell("true", estimate_s=200, retries=0))
