@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from meshd.client import published as finder
+from meshd.client.connection import Client
 from meshd.core import (
     BootstrapAddressChanged,
     FileRemoved,
@@ -403,13 +404,15 @@ def test_a_job_that_finishes_in_a_gap_publishes_in_the_next_pass():
     assert not world.node("sat").publications.view()
 
 
-def test_an_output_is_taken_once_if_an_earlier_release_has_listed_its_first_copy(monkeypatch):
+def test_an_output_is_taken_once_if_an_earlier_release_has_listed_its_first_copy(
+    monkeypatch, tmp_path
+):
     file = {"name": "p/job/shard-0000.out", "cid": "c", "bytes": 1, "published_at": ""}
     copies = {"maker": None, "second": SECOND_COPY}
     files = [file | {"node": n, "node_name": n, "copy": copy} for n, copy in copies.items()]
     found = {"files": files, "nodes": [], "nearby_only": False, "warnings": []}
     monkeypatch.setattr(finder, "list_files", lambda *_, **__: found)
-    (taken,), warnings = finder.held_file_finder(None)("p/**", (), False)
+    (taken,), warnings = finder.held_file_finder(Client(tmp_path))("p/**", (), False)
     assert not warnings
     assert "maker" in repr(taken)
 
