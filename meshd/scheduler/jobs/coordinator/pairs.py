@@ -38,10 +38,18 @@ class Pairs:
         self._absences = context.absences
         self._constraints = PlacementConstraints(context.router)
 
-    def prospect(self, job: ActiveJob, number: int, maker: NodeId, now: Instant) -> PairProspect:
-        """Return when a row that has finished on `maker` could get two copies by running again."""
+    def prospect(
+        self, job: ActiveJob, number: int, maker: NodeId, now: Instant, *, is_waiting: bool
+    ) -> PairProspect:
+        """Return when a row that has finished on `maker` could get two copies by running again.
+
+        Args:
+            is_waiting: Whether the maker awaits an absent holder. An operator that has found no
+                holder before is then tried again, since its nodes may have met in the meantime.
+        """
+        refusers = [] if is_waiting else _refusers(job, number)
         prospect = PairProspect.NEVER
-        for nodes in self._other_fleets(job, number, maker, now):
+        for nodes in self._other_fleets([maker, *refusers], now):
             workers = set(self._workers(job, number, nodes))
             holders = {n for n in nodes if self._directory.supports(n, abilities.SECOND_COPIES)}
             if not _has_pair(workers, holders):
@@ -55,14 +63,9 @@ class Pairs:
                         return PairProspect.NOW
         return prospect
 
-    def _other_fleets(
-        self, job: ActiveJob, number: int, maker: NodeId, now: Instant
-    ) -> list[list[NodeId]]:
-        """Return the nodes of each other operator that has not refused a row's copy for good."""
-        excluded = {operator_of(self._router, maker)}
-        for node, setback in job.watches[number].setbacks.outcomes.items():
-            if setback.code == NO_SECOND_HOLDER and setback.cause is not Cause.FILES_FULL:
-                excluded.add(operator_of(self._router, node))
+    def _other_fleets(self, tried: list[NodeId], now: Instant) -> list[list[NodeId]]:
+        """Return the nodes of each operator to which none of the `tried` nodes belongs."""
+        excluded = {operator_of(self._router, node) for node in tried}
         fleets: dict[NodeId | None, list[NodeId]] = {}
         for node in self._directory.members:
             operator = operator_of(self._router, node)
@@ -88,6 +91,15 @@ class Pairs:
             return False
         availability = self._absences.availability(node, now)
         return availability.has_route and (availability.expected_at or now) < job.deadline
+
+
+def _refusers(job: ActiveJob, number: int) -> list[NodeId]:
+    """Return the earlier makers of a row that knew no node that would ever keep its copy."""
+    return [
+        node
+        for node, setback in job.watches[number].setbacks.outcomes.items()
+        if setback.code == NO_SECOND_HOLDER and setback.cause is not Cause.FILES_FULL
+    ]
 
 
 def _has_pair(workers: set[NodeId], holders: set[NodeId]) -> bool:

@@ -97,14 +97,15 @@ class Setbacks:
         assert maker is not None
         cause = Cause.FILES_FULL if reply.is_temporary else None
         if reply.code in (NO_SECOND_HOLDER, HOLDER_GONE):
-            prospect = self._pairs.prospect(job, number, maker, now)
+            is_waiting = reply.code == HOLDER_GONE
+            prospect = self._pairs.prospect(job, number, maker, now, is_waiting=is_waiting)
             if prospect is PairProspect.NOW:
                 cause = cause or Cause.LONE_MAKER
             elif cause and self._directory.supports(maker, abilities.COPY_RETRIES):
                 setback = job.set_back(number, Setback(cause, maker, reply.code, now))
                 job.announcements.put_off(number, setback.until)
                 return []
-            elif not cause and (reply.code == HOLDER_GONE or prospect is PairProspect.LATER):
+            elif not cause and (is_waiting or prospect is PairProspect.LATER):
                 return []
         if cause is None or job.is_backup(number):
             return self.on_failed(job, number, reply.code, reply.message, now)
