@@ -385,6 +385,7 @@ class StageInputs(Invariant):
                 self._expired.add((host.id, report.job, report.shard, report.node))
             elif isinstance(report, ReportJob) and report.what == "handed-over":
                 self._expired = {e for e in self._expired if e[:2] != (host.id, report.job)}
+                self._excuse_last_starts(host, report.job, reports)
         for job in step.work.jobs.values():
             if job.staged and job.split is None:
                 self._follow_pipelines(host, job, reports)
@@ -468,6 +469,17 @@ class StageInputs(Invariant):
                 for index in offered:
                     if job.shard_of(report.shard) in job.spec_of(index).takes:
                         self._due[host.id, (job.name, index, job.shards[index].epoch)] = [()]
+
+    def _excuse_last_starts(self, host: Host, job: JobId, effects: Sequence[Effect]) -> None:
+        """Accept the inputs of a pipeline shard that is held just before its leader steps down.
+
+        The leader may start it at once, but has no state after the event that would show so.
+        """
+        reports = (each for each in effects if isinstance(each, ReportJob) and each.job == job)
+        held = {each.shard for each in reports if each.what == "held"}
+        for (leader, (name, shard, _)), due in self._due.items():
+            if (leader, name) == (host.id, job) and shard in held and not due:
+                due.append(())
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._forgotten.update(key for key in self._due if key[0] == host.id)
