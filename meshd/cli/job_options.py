@@ -183,14 +183,14 @@ Memory = Annotated[
     typer.Option(
         "--memory",
         metavar="SIZE",
-        help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
+        help="Memory that each run reserves and may use, such as 2G, or a number of MiB. "
         f"Default: a limit of {Limits().memory_mb}, and no reservation.",
     ),
 ]
 Cores = Annotated[
     int,
     typer.Option(
-        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each shard occupies."
+        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each run occupies."
     ),
 ]
 Publish = Annotated[
@@ -223,7 +223,7 @@ OutputSize = Annotated[
     typer.Option(
         "--output-size",
         metavar="SIZE",
-        help="Output limit of each shard, such as 100M, or a number of MiB. "
+        help="Output limit of each run, such as 100M, or a number of MiB. "
         f"Default: {Limits().output_mb}.",
     ),
 ]
@@ -294,30 +294,53 @@ class ContainerOptions:
 
 
 @dataclass(frozen=True)
-class ShardOptions:
+class ProgramOptions:
     """The options for what each run of a program is given, and what it may use."""
 
     file: Files = None
     env: Variables = None
-    retries: Retries = None
     cores: Cores = 1
     memory: Memory = None
     output_size: OutputSize = None
 
-    def to_keys(self, deadline: str) -> dict[str, Any]:
-        """Return the keys of a job file, with one time limit for the job and for its shards."""
-        seconds = parse_seconds(deadline)
+    def to_keys(self, time_limit: str) -> dict[str, Any]:
+        """Return the keys of a job file, with a time limit for each run."""
+        seconds = parse_seconds(time_limit)
         return {
             "files": self.file or [],
             "env": dict(map(_variable, self.env or ())),
-            "retries": RETRIES if self.retries is None else self.retries,
-            "deadline_s": seconds,
             "limits": _limits(seconds, self.memory, self.output_size) | {"cores": self.cores},
         }
 
 
 @dataclass(frozen=True)
-class JobOptions:
+class ShardOptions(ProgramOptions):
+    """The options of a program that runs as the shards of a job, which are retried."""
+
+    retries: Retries = None
+
+    def to_keys(self, time_limit: str) -> dict[str, Any]:
+        """Return the keys of a job file, with one time limit for the job and for its shards."""
+        return super().to_keys(time_limit) | {
+            "retries": RETRIES if self.retries is None else self.retries,
+            "deadline_s": parse_seconds(time_limit),
+        }
+
+
+@dataclass(frozen=True)
+class NodeOptions:
+    """The options that restrict the nodes on which a program runs."""
+
+    node: Nodes = None
+    label: Labels = None
+
+    def to_placement(self) -> dict[str, Any]:
+        """Return the `placement` table of a job file."""
+        return {"nodes": self.node or [], "labels": self.label or []}
+
+
+@dataclass(frozen=True)
+class JobOptions(NodeOptions):
     """The options of a job that runs once: its shards, its outputs and its placement."""
 
     stdin: Stdin = False
@@ -327,8 +350,6 @@ class JobOptions:
     speculate: Speculate = False
     publish: Publish = None
     publish_copies: PublishCopies = None
-    node: Nodes = None
-    label: Labels = None
     region: Region = None
     radius_km: Radius = None
     deadline: Deadline = "10m"
@@ -341,7 +362,6 @@ class JobOptions:
         """Return the keys of a job file, or raise "usage" if the options conflict."""
         if self.title == "":
             raise InputError("usage", "--name needs a name; omit it to use the program's name")
-        nodes = {"nodes": self.node or [], "labels": self.label or []}
         return _checked(
             name=self.title or "",
             priority=self.priority,
@@ -351,7 +371,7 @@ class JobOptions:
             speculate=self.speculate or None,
             publish=self.publish,
             publish_copies=self.publish_copies,
-            placement=nodes | _region(self.region, self.radius_km),
+            placement=self.to_placement() | _region(self.region, self.radius_km),
         )
 
 

@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from meshd.base.watchdog import Watchdog
-from meshd.daemon.api.schema.jobs import ServiceDetail, StartServiceRequest
+from meshd.daemon.api.schema.services import ServiceDetail, StartServiceRequest
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.demo.constellation import EPOCH, Tell, held_environment, start_daemons
 from meshd.demo.fleet import open_working_fleet

@@ -17,7 +17,8 @@ from meshd.apps.tunnels.schema import ExposeRequest, SaveForwardsRequest
 from meshd.core import FilePublished, StandingLinkRequested
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
-from meshd.daemon.api.schema.jobs import StartServiceRequest, SubmitJobRequest
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.daemon.api.schema.services import StartServiceRequest
 from meshd.daemon.api.schema.standing import StartStandingRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.operations import OPERATIONS

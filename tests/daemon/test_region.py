@@ -8,7 +8,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.daemon.api.schema.jobs import AskServiceRequest, StartServiceRequest
+from meshd.daemon.api.schema.services import AskServiceRequest, StartServiceRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.fleet import HeldClock, open_fleet

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from meshd.daemon.api.schema.jobs import AskServiceRequest, StartServiceRequest
+from meshd.daemon.api.schema.services import AskServiceRequest, StartServiceRequest
 from meshd.demo.constellation import EPOCH
 from meshd.host.config import Config
 from meshd.node.requests.services import find_service

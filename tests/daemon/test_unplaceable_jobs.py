@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.daemon.api.schema.jobs import StartServiceRequest, SubmitJobRequest
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.daemon.api.schema.services import StartServiceRequest
 from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import MINUTE

@@ -28,7 +28,7 @@ from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject
-from meshd.daemon.api.schema.jobs import ServiceDetail
+from meshd.daemon.api.schema.services import ServiceDetail
 from meshd.daemon.applications.loader import Application
 from meshd.daemon.tasks import task_group
 from protocols.errors import MeshError, NotFound

@@ -16,7 +16,7 @@ import trio
 from meshd.core.ports import WorkerPort
 from meshd.daemon.access.owners import Inventory
 from meshd.daemon.access.rules import Subject, rule_of
-from meshd.daemon.api.schema.jobs import ServiceDetail
+from meshd.daemon.api.schema.services import ServiceDetail
 from meshd.daemon.context import DaemonContext
 from protocols.errors import MeshError
 from protocols.types import NodeId

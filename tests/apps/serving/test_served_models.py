@@ -20,7 +20,7 @@ from meshd.apps.serving import controllers, replicas, summaries
 from meshd.apps.serving.models.package import package_decoder, package_onnx
 from meshd.apps.serving.schema import EndpointRequest, ListModelsRequest, ServeRequest
 from meshd.client import AsyncMesh, Mesh
-from meshd.daemon.api.schema.jobs import StopServiceRequest
+from meshd.daemon.api.schema.services import StopServiceRequest
 from meshd.examples import DIGITS
 from meshd.host.workers.child.onnx import load_session
 from protocols.errors import MeshError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.daemon.api.schema.jobs import StartServiceRequest, StopServiceRequest
+from meshd.daemon.api.schema.services import StartServiceRequest, StopServiceRequest
 from protocols.errors import MeshError
 from tests.daemon import operator_meshes
 from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of

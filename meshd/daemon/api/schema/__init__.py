@@ -5,7 +5,7 @@ versions may add fields to a response, so clients should ignore unknown ones; a 
 unknown field is rejected.
 
 The records are defined in one module per subject and re-exported here. Those for jobs and services
-are in `meshd.daemon.api.schema.jobs`, and those for models and tunnels in
+are in the modules `jobs` and `services`, and those for models and tunnels in
 `meshd.apps.serving.schema`.
 """
 

@@ -1,0 +1,154 @@
+"""Request and response records of the control API for services.
+
+The conventions described in `meshd.daemon.api.schema` apply here too.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from meshd.daemon.api.schema import JsonObject, Request
+from protocols.bounds import GUARDIANS_MAX, TEXT_MAX
+
+
+class StartServiceRequest(Request, frozen=True):
+    """A request to start a service: a stateful program that runs repeatedly over a region. Each
+    run, called a turn, reads the previous state and outputs the next.
+    """
+
+    service: str
+    """Name of the service: 1 to 24 lower-case letters, digits and hyphens."""
+    spec: JsonObject
+    """Specification of one turn, as a job with a single shard and no input or stages."""
+    every_s: float = 10.0
+    """Interval between turns; at least 0.1 seconds."""
+    guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] = 1
+    """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone."""
+
+
+class ServiceSummary(msgspec.Struct):
+    """The status of a service (a stateful program that runs in repeated turns) or of a served
+    model.
+    """
+
+    service: str
+    """Name of the service or model."""
+    status: Literal["running", "stopped"]
+    """Whether the service is running or has been stopped."""
+    kind: str
+    """The kind of program, such as `wasm`; `model:onnx` or `model:chat` for a served model."""
+    region: JsonObject | None
+    """The region over which the service runs; null if it has none, and for a served model."""
+    every_s: float
+    """Interval between turns; 0 for a served model."""
+    begun_at: str
+    """Time at which the service was started."""
+    turns: int
+    """Number of completed turns. For a served model, the number of responses that its current
+    clients have received.
+    """
+    state: str | None
+    """Content id of the latest state; null if there is none."""
+    text: str | None
+    """The first 1,000 bytes of the latest state, if they are valid UTF-8; otherwise null."""
+    node: str | None
+    """Id of the node that currently hosts the service; null if there is none."""
+    node_name: str | None
+    """Name of the node that currently hosts the service; null if there is none."""
+    next: str | None
+    """Id of the node that is being prepared to take over; null if there is none."""
+    next_name: str | None
+    """Name of the node that is being prepared to take over; null if there is none."""
+    hand_overs: int
+    """Number of handovers from one node to another."""
+    gap_ms_max: float
+    """The longest interruption of service during a handover."""
+    code: str
+    """Error code of the latest failure; empty if there is none."""
+    message: str
+    """Human-readable reason why the service is stalled; empty while it makes progress."""
+    user: str | None
+    """Id of the user who started it with a token; null for the daemon's owner."""
+    user_name: str | None
+    """The name that the user's token carries; null if it has none."""
+    address: str | None = None
+    """Text by which any daemon finds the service; null if it has no guardians."""
+    guardians: list[str] = []
+    """Names of the nodes that replicate the state; empty if it has no guardians."""
+    leader_name: str | None = None
+    """Name of the leading guardian; null unless it has answered and has a majority."""
+    state_age_s: float | None = None
+    """Time since the state was produced; null if there is none, or if that is unknown."""
+    is_current: bool = True
+    """Whether the node that decides the state has reported it. Otherwise there may be a newer."""
+
+
+class ServiceTenure(msgspec.Struct):
+    """A period during which one node ran consecutive turns of a service."""
+
+    node: str
+    """Id of the node that hosted the service."""
+    node_name: str
+    """Name of the node that hosted the service."""
+    begin: str
+    """Time at which the node took over the service."""
+    finish: str | None
+    """Time at which the state from the node's latest turn arrived; null before its first."""
+    turns: int
+    """Number of turns that the node completed."""
+    gap_ms: float
+    """Time for which a turn was overdue before this node took over."""
+    why: str
+    """Reason for the takeover: `begun`, `restarted` (the daemon), `elected` (a new leader),
+    `left` (the previous node left the region), `silent` (it stopped responding), or the error code
+    of a lost turn.
+    """
+
+
+class ServiceDetail(ServiceSummary, kw_only=True):
+    """The status of a service, including the history of the nodes that hosted it."""
+
+    tenures: list[ServiceTenure]
+    """The periods on each node since the daemon started or the leader was elected, oldest first;
+    empty for a served model.
+    """
+    warnings: list[str] = []
+    """Warnings for the user."""
+
+
+class AskServiceRequest(Request, frozen=True):
+    """A request for a service to process in its next turn."""
+
+    text: Annotated[str, Meta(max_length=TEXT_MAX)]
+    """The request, which is passed to the program as its last argument."""
+    wait_s: float = 30.0
+    """Maximum time to wait for the turn. A request that times out may still be processed later."""
+    id: str | None = None
+    """Idempotency key for a service with guardians: 1 to 64 ASCII characters without spaces. A
+    repeated request gets the first one's answer, at any daemon. It is random by default.
+    """
+
+
+class StopServiceRequest(Request, frozen=True):
+    """A request to stop a service."""
+
+    force: bool = False
+    """If no majority of its guardians answers, whether to delete it from the nodes in reach. The
+    answer then has a warning and the last known status.
+    """
+
+
+class ServiceAnswer(msgspec.Struct):
+    """A service's response to a request, which is its state after the turn that processed it."""
+
+    service: str
+    """Name of the service."""
+    turn: int
+    """Number of the turn that processed the request."""
+    state: str
+    """Content id of the resulting state."""
+    text: str | None
+    """The first 1,000 bytes of the state; null if they are not UTF-8, or no longer stored."""
