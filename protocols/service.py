@@ -1,4 +1,4 @@
-"""The messages with which any node finds, shows, asks and stops a service that has guardians."""
+"""The messages with which any node finds, inspects, asks, updates and stops a service."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from msgspec import Meta
 
 from protocols.bounds import (
     GUARDIANS_MAX,
+    ROW_BYTES_MAX,
     SITE_MAX,
+    STDERR_CHARACTERS_MAX,
     Cid_,
     Code,
     Count,
@@ -33,6 +35,9 @@ NAMESAKES_MAX = 4
 REPORTED_TENURES_MAX = 256
 """Maximum number of tenures in a service's status."""
 
+REPORTED_TURNS_MAX = 64
+"""Maximum number of turns in one node's reply to a call for a service's logs."""
+
 REQUEST_ID_MAX = 64
 """Maximum length of the id of a request to a service, in characters."""
 
@@ -42,13 +47,28 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
 
     number: Nanoseconds
     """A number that the caller has given to no other call."""
-    verb: Literal["find", "show", "ask", "stop", "discard"]
+    verb: Literal["find", "show", "ask", "stop", "discard", "logs", "program", "update", "keep"]
+    """The operation. The last four go only to a node whose reply had `is_extended`."""
     service: Job_
     """The service's identity. For "find", it may also be its name."""
     request: Annotated[str, Meta(max_length=REQUEST_ID_MAX)] = ""
     text: Text = ""
     since_turn: Count = 0
     """A turn that was committed before the request was first sent."""
+    is_extended: bool = False
+    """Whether the caller reads the fields of a reply that follow `head`."""
+    is_anonymous: bool = False
+    """Whether the caller has made up `request`, only so that retransmissions are recognised."""
+    wants_state: bool = False
+    """Whether the caller will fetch the state of the reply, so that the receiver must keep it."""
+    state: Cid_ | None = None
+    """The state that the caller of a "keep" is still fetching."""
+    spec: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] = b""
+    """The encoded `JobSpec` of an "update"."""
+    version: Count = 0
+    """The version of the program that an "update" replaces, as in a compare-and-swap."""
+    every_ns: Nanoseconds = 0
+    """The interval between turns after an "update"."""
 
 
 class NamedNode(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +88,19 @@ class ReportedTenure(msgspec.Struct, frozen=True, array_like=True):
     turns: Count
     gap_ns: Nanoseconds
     why: Code
+
+
+class ReportedTurn(msgspec.Struct, frozen=True, array_like=True):
+    """An entry of a service's log."""
+
+    turn: Count
+    at: Nanoseconds
+    host: NamedNode | None
+    code: Code
+    """The error code, or "" if the turn succeeded."""
+    requests: Count
+    is_trial: bool
+    stderr: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
 
 
 class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -94,6 +127,18 @@ class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
     code: Code = ""
     message: Text = ""
     tenures: Annotated[tuple[ReportedTenure, ...], Meta(max_length=REPORTED_TENURES_MAX)] = ()
+    version: Count = 0
+    """Number of times that the program has been updated."""
+    ids: Count = 0
+    """Number of request ids that are remembered."""
+    ids_max: Count = 0
+    """Number of the latest ids that are sure to be remembered, or 0 if that is not reported."""
+    oldest_id_at: Nanoseconds = 0
+    """The time of the oldest remembered id, or 0 if it is unknown."""
+    limitation: Text = ""
+    """A sentence on what the service cannot do until its guardians are upgraded, or ""."""
+    home: NamedNode | None = None
+    """The node that manages a service without guardians."""
 
     @property
     def name(self) -> str:
@@ -123,6 +168,15 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     state: Cid_ | None = None
     head: Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)] | None = None
     """The first bytes of `state`, or None if the sender does not have them."""
+    is_extended: bool = False
+    """Whether the sender reads the fields of a call that follow `since_turn`, and all verbs."""
+    is_cut: bool = False
+    """Whether the state is longer than `head`."""
+    answer: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] | None = None
+    """The program's answer to an "ask", or None if the state is the answer."""
+    logs: Annotated[tuple[ReportedTurn, ...], Meta(max_length=REPORTED_TURNS_MAX)] = ()
+    spec: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] = b""
+    """The encoded `JobSpec` of a turn, for "program"."""
 
 
 ServiceMessage: TypeAlias = ServiceCall | ServiceReply

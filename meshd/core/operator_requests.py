@@ -8,7 +8,7 @@ import msgspec
 
 from meshd.core.answers import RequestResult
 from protocols.outage import OutageSchedule, PlannedOutage
-from protocols.types import Duration, NodeId
+from protocols.types import Cid, Duration, NodeId
 
 
 class StartStanding(msgspec.Struct, frozen=True, tag="StartStanding"):
@@ -59,6 +59,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
     guardians: int | msgspec.UnsetType = msgspec.UNSET
     """Number of nodes that replicate the service. With UNSET, 0 or 1, only this one stores it."""
+    state: Cid | msgspec.UnsetType = msgspec.UNSET
+    """The stored blob that the first turn gets as its state."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

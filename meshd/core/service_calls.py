@@ -1,4 +1,4 @@
-"""The request about a service that has guardians, its result, and the event that it causes."""
+"""The request about a service, its result, and the event that it causes."""
 
 from __future__ import annotations
 
@@ -8,25 +8,35 @@ from typing import Literal
 import msgspec
 
 from meshd.core.answers import RequestResult
-from protocols.service import ServiceCall, ServiceStatus
+from protocols.service import ReportedTurn, ServiceCall, ServiceStatus
 from protocols.types import Cid, NodeId
 
 
 class CallService(msgspec.Struct, frozen=True, tag="CallService"):
-    """A request at any node about a service with guardians. The result is `ServiceReported`.
+    """A request at any node about a service. The result is `ServiceReported`.
 
-    After any refusal but "outcome-unknown", the request has not changed the service's state.
+    After any refusal but "outcome-unknown" and "time-out", the request has changed nothing.
     """
 
     address: str
     """The service's name, its identity `NAME@TAG`, or its address `NAME@TAG:SITE,SITE`."""
-    verb: Literal["show", "ask", "stop"]
+    verb: Literal["show", "ask", "stop", "logs", "state", "program", "update"]
     id: str = ""
-    """The idempotency key, which "ask" needs."""
+    """The idempotency key, which "ask" and "update" need."""
     text: str = ""
     wait_s: float = 30.0
     force: bool = False
     """Whether a "stop" that finds no majority has the nodes in reach forget the service."""
+    is_anonymous: bool = False
+    """Whether `id` is random, because the user has given none."""
+    wants_state: bool = False
+    """Whether to fetch a state that answers an "ask" and is cut, as "state" always does."""
+    spec: bytes = b""
+    """The `protocols.jobspec.JobSpec` of an "update", encoded as msgpack."""
+    every_s: float | None = None
+    """The interval between turns after an "update", or None to keep it."""
+    version: int | None = None
+    """The version of the program that an "update" must replace, or None for the present one."""
 
 
 class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
@@ -40,6 +50,16 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     """The state after that turn."""
     head: bytes | None = None
     """The first bytes of that state, or None if the node that has answered lacks them."""
+    is_cut: bool = False
+    """Whether the state is longer than `head`. If it was fetched, it is held for a few seconds."""
+    answer: bytes | None = None
+    """The program's answer to an "ask", or None if the state is the answer."""
+    is_forgotten: bool = False
+    """Whether an "ask" was applied so long ago that its answer is no longer kept."""
+    logs: tuple[ReportedTurn, ...] = ()
+    """The recent turns, oldest first, for "logs"."""
+    spec: bytes = b""
+    """The `protocols.jobspec.JobSpec` of a turn, encoded as msgpack, for "program"."""
 
 
 @dataclass(frozen=True, slots=True)
