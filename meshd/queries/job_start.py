@@ -23,6 +23,7 @@ from meshd.queries.region_windows import Need, Window, first_window
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobView, Phase
 from meshd.scheduler.placement.constraints import regions_of
+from meshd.scheduler.placement.eligibility import offers_kind
 from protocols.errors import MeshError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, SECOND, Instant, NodeId
@@ -132,7 +133,7 @@ def prepare_forecast(
     for node in check_candidates(context, spec):
         beacon = beacons[node][0]
         site = site_in_sky(context.node.router, sky, node)
-        if site is not None and (work.kind in beacon.kinds or node == context.me):
+        if site is not None and offers_kind(beacon, work.kind, is_own=node == context.me):
             speed = max(beacon.speed, (loads.idle_beacon(node) or beacon).speed)
             run_ns = round(work.estimate_s * shard.weight / speed * SECOND)
             blocked = context.node.router.outages.blocked_starts(node, run_ns)

@@ -203,7 +203,7 @@ def test_outputs_leave_a_tenth_of_the_store_free(tmp_path: Path) -> None:
 @pytest.mark.parametrize("key", [{"publish": "p"}, {"speculate": True}])
 def test_a_service_refuses_the_keys_for_outputs(home: Path, key: dict[str, object]) -> None:
     spec = {"name": "turn", "kind": "command", "shards": [{"command": ["true"]}]} | key
-    with pytest.raises(MeshError, match="a service cannot have 'publish' or 'speculate'"):
+    with pytest.raises(MeshError, match=r"a service cannot have '(publish|speculate)'"):
         Client(home).post("/v1/services", service="refused", spec=spec, every_s=1)
 
 

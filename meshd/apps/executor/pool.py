@@ -34,6 +34,7 @@ from meshd.node.node import Node
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
+from meshd.scheduler.placement.eligibility import FailedNodes
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.zones.scout import Scout
@@ -185,7 +186,7 @@ class ExecutorPool:
         self._has_long_gaps = False
         """Whether the latest search ruled out a node because of a long gap."""
         self._numbers = 0
-        self._avoided: dict[NodeId, Instant] = {}
+        self._avoided = FailedNodes()
         self._demand = ExecutorDemand("running")
         self._has_yielded = False
         """Whether a worker has given up its slot, after which only waiting calls add workers."""
@@ -301,7 +302,7 @@ class ExecutorPool:
             if view.rows[0].phase is not Phase.FINISHED:
                 self._effects.append(JobCancelled(worker.job))
             if not worker.has_spoken and worker.node is not None:
-                self._avoided[worker.node] = now.real + AVOID_NS
+                self._avoided.add(worker.node, now.real + AVOID_NS)
             self._end(worker, now, *ending)
         elif (retirement := self._reason_to_retire(worker, view, now)) is not None:
             worker.is_retiring = True
@@ -490,7 +491,7 @@ class ExecutorPool:
             if holder is not None and now.real > due_at:
                 beacon, _ = loads.view(now.mission).get(holder, (None, 0))
                 if beacon == loads.idle_beacon(holder) or (beacon and beacon.forecast):
-                    self._avoided[holder] = now.real + NO_NODE_NS
+                    self._avoided.add(holder, now.real + NO_NODE_NS)
                     self._unheard_moves += 1
                     self._release(worker, now)
 
@@ -534,7 +535,7 @@ class ExecutorPool:
 
     def _usable(self, nodes: AssessedNodes, now: PoolTime) -> list[Candidate]:
         """Return the nodes that qualify, without those to avoid unless there is nothing else."""
-        self._avoided = {node: until for node, until in self._avoided.items() if until > now.real}
+        self._avoided.expire(now.real)
         able = [standing for _, standing in nodes if isinstance(standing, Candidate)]
         able = [each for each in able if not each.is_away] or able
         preferred = [each for each in able if each.node not in self._avoided]

@@ -26,8 +26,9 @@ from meshd.daemon.api.schema import JsonObject, StoredBlob
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
-from meshd.daemon.handlers.job_admission import admit, read_spec
-from meshd.node.requests.job_admission import check_candidates, release_warnings
+from meshd.daemon.handlers.job_admission import admit, parse_spec, read_spec
+from meshd.node.requests.job_admission import candidate_warnings, check_candidates, release_warnings
+from meshd.scheduler.placement.job_keys import check_keys
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.stream import Target
@@ -84,10 +85,10 @@ class ExecutorsApi(Application):
             InputError: "bad-job" or "blob-missing" if the worker's job is invalid.
             MeshError: "no-candidates" if no node qualifies, or "executors-full".
         """
+        warnings = check_keys(parse_spec(self._context, request.spec), "an executor")
         spec = admit(self._context, request.spec)
-        if not spec.piped or len(spec.shards) != 1 or spec.guardians != 1 or spec.verify != "none":
-            message = "a worker's job must be piped, with one shard, one guardian and no 'verify'"
-            raise InputError("bad-job", message)
+        if not spec.piped or spec.guardians != 1:
+            raise InputError("bad-job", "a worker's job must be piped, and have one guardian")
         if len(self._pools) >= EXECUTORS_MAX:
             message = f"a daemon has at most {EXECUTORS_MAX} open executors; shut one down first"
             raise MeshError("executors-full", message)
@@ -95,10 +96,12 @@ class ExecutorsApi(Application):
         reports, rows = trio.open_memory_channel[ExecutorReport](math.inf)
         name = f"x{secrets.token_hex(5)}"
         pool = PoolDriver(self._context, name, spec, request, reports.send_nowait)
-        if not request.wait_s:
+        if request.wait_s:
+            warnings += candidate_warnings(self._context, spec)
+        else:
             check_candidates(self._context, spec)
             await pool.find_nodes()
-        warning = "; ".join(release_warnings(self._context, spec))
+        warning = "; ".join(warnings + release_warnings(self._context, spec))
         submitter = current_submitter.get()
         slots = self.work(request).slots
         self._claims[name] = WorkClaim(submitter.user, submitter.capability, slots)

@@ -28,6 +28,8 @@ from meshd.scheduler.placement.constraints import (
     advertised_by,
     missing_features,
 )
+from meshd.scheduler.placement.eligibility import offers_kind
+from meshd.scheduler.placement.job_keys import check_keys
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.features import DRAINED, accelerators_in, best_first, features_of, guardian_features
@@ -75,6 +77,18 @@ def admit(
         raise MeshError("no-candidates", f"{message}; start this daemon with --constellation")
     check_blobs(context.facts.missing_blobs)
     return spec
+
+
+def admit_service(context: RequestContext, spec: JobSpec) -> tuple[JobSpec, list[str]]:
+    """Admit the program of a service, and return it with warnings about its keys and the nodes.
+
+    Raises:
+        MeshError: "bad-service" if a key prevents every turn, or an error of `admit`.
+    """
+    warnings = check_keys(spec, "a service")
+    spec = admit(context, spec)
+    warnings += candidate_warnings(context, spec)
+    return spec, warnings + size_warnings(context, spec, _usable_beacons(context, spec))
 
 
 def check_blobs(missing: Sequence[Cid]) -> None:
@@ -168,6 +182,15 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     return list(dict.fromkeys(node for nodes in allowed for node in nodes))
 
 
+def candidate_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Return the refusal of `check_candidates` as a warning, for work that may wait for a node."""
+    try:
+        check_candidates(context, spec)
+    except MeshError as refusal:
+        return [f"it waits for a suitable node: {refusal.message}"]
+    return []
+
+
 def check_node_sizes(context: RequestContext, spec: JobSpec) -> list[str]:
     """Refuse work that may wait for a node if the known ones are too small, and return warnings.
 
@@ -197,7 +220,7 @@ def _check_kind(
 ) -> None:
     """Raise "no-candidates", with advice, if too few nodes run one kind of work."""
     copies = rule_of(spec.verify).copies
-    able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
+    able = sum(offers_kind(beacon, kind) for beacon in beacons.values())
     if able >= copies:
         return
     working = [node for node, beacon in beacons.items() if beacon.slots]
@@ -273,12 +296,12 @@ def _lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
     idle = context.node.scheduler.loads.idle_beacon(node)
     if member is None or idle is None or DRAINED in member.presence.features:
         return ""
-    kinds = context.node.config.work.kinds if node == context.me else idle.kinds
+    is_own = node == context.me and kind in context.node.config.work.kinds
+    if offers_kind(idle, kind, is_own=is_own):
+        return ""
     if not idle.slots:
         return "would need --slots above 0"
-    if kind in kinds:
-        return ""
-    if not kinds and node != context.me:
+    if not idle.kinds and node != context.me:
         return "would need --accept-jobs yes"
     if kind != "command":
         return f"runs no work of kind {kind!r}, which needs the package {RUNTIME_PACKAGES[kind]}"
@@ -292,7 +315,7 @@ def _check_python(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, 
     if not spec.python:
         return
     members = context.node.router.directory.members
-    able = (node for node, beacon in beacons.items() if "command" in beacon.kinds and beacon.slots)
+    able = (node for node, beacon in beacons.items() if offers_kind(beacon, "command"))
     offered = pythons_in(
         name for node in able if node in members for name in members[node].presence.features
     )

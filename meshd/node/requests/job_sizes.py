@@ -18,6 +18,7 @@ from meshd.scheduler.placement.constraints import (
     advertised_by,
     missing_features,
 )
+from meshd.scheduler.placement.eligibility import offers_kind
 from protocols.errors import MeshError
 from protocols.features import NodeMemory, guardian_features, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
@@ -126,7 +127,7 @@ def _possible_nodes(
     return [
         NodeSize(context.names.name_of(node), beacon.slots, memory_in(advertised_by(router, node)))
         for node, beacon in beacons.items()
-        if beacon.slots and work.kind in beacon.kinds and not refusal(node)
+        if offers_kind(beacon, work.kind) and not refusal(node)
     ]
 
 

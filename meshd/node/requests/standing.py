@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import msgspec
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
@@ -29,7 +28,7 @@ from meshd.node.requests.job_sizes import check_sizes, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
-from meshd.scheduler.standing.member import is_standing_spec
+from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import StandingJob
 from protocols import abilities
@@ -44,10 +43,12 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     """Start a standing job or replace its program. Each node gets it at its next contact."""
     name = request.name
     context.facts.check_store()
-    spec = admit(context, decode_spec(request.spec))
+    spec = decode_spec(request.spec)
+    warnings = check_keys(spec, "a standing job")
+    spec = admit(context, spec)
     data = msgspec.msgpack.encode(spec)
-    warnings = check_name(request, "bad-job", "name for a standing job")
-    if fault := _fault(request, spec, len(data)):
+    warnings += check_name(request, "bad-job", "name for a standing job")
+    if fault := _fault(request, len(data)):
         raise InputError("bad-job", fault)
     kept = _check_replacement(context, request) if request.replaces else ()
     members = context.node.router.directory.members
@@ -188,20 +189,9 @@ def _check_sizes(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSp
     return warnings[:1]
 
 
-def _fault(request: StartStanding, spec: JobSpec, spec_bytes: int) -> str:
+def _fault(request: StartStanding, spec_bytes: int) -> str:
     """Return why a request does not describe a standing job, or "" if it does."""
     if spec_bytes > LETTER_BYTES_MAX - 1_024:
         return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
-    if spec.shards[0].more_inputs or spec.shards[0].expected_bytes is not UNSET:
-        return "a standing job cannot have 'more_inputs' or 'expected_bytes': a run reads one file"
-    if not is_standing_spec(spec):
-        return (
-            "a standing job must be one shard with no input, stages, verify or placement, and with "
-            "at most 63 environment variables: each node runs it alone, on its own files"
-        )
-    if spec.reuse:
-        return "a standing job cannot have 'reuse': it already runs only once for each file"
-    if spec.publish or spec.speculate:
-        return "a standing job cannot have 'publish' or 'speculate': its results go to this node"
     fault = name_fault(request.pattern.rstrip("/"))
     return fault and f"{request.pattern!r} is not a valid pattern: {fault}"

@@ -12,5 +12,5 @@ each shard. Read `request` first, then `broker`, which answers a request in four
 4. `earliest_finish` assigns each shard to the node whose result would arrive first (HEFT).
 
 `explain` reports why a node was chosen, and `replicas` picks the nodes that replicate a job's
-state.
+state. Services, executors and other work share the rules in `eligibility` and `job_keys`.
 """

@@ -19,6 +19,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.outages import FOREVER
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
@@ -236,8 +237,7 @@ class PlacementConstraints:
             for node, member in directory.members.items()
             if memory_in(member.presence.features).size_mb >= work.limits.reservation_mb
             and (idle := member.presence.idle) is not None
-            and idle.slots
-            and (work.kind in idle.kinds or (node == directory.me and not idle.kinds))
+            and offers_kind(idle, work.kind, is_own=node == directory.me)
             and not directory.is_gone(node)
             and not (needs_orbit and directory.satellite(node) is None)
             and not _first_reason(checks, node, 0, 0)

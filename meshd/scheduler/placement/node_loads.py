@@ -26,6 +26,7 @@ from meshd.scheduler.placement.candidates import (
     DelayBetween,
     Longs,
 )
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.horizon import LoadHorizon
@@ -548,10 +549,8 @@ class LoadTable:
         self, node: NodeId, beacon: Beacon, kind: str, now: Instant, *, checked: bool
     ) -> str:
         """Return why a node with this load gets no work of `kind`, or "" if it may."""
-        if beacon.slots == 0:
-            return "it takes no work"
-        if kind not in (self._own_kinds if node == self._me else beacon.kinds):
-            return f"it does not run work of kind {kind!r}"
+        if not offers_kind(beacon, kind, is_own=node == self._me and kind in self._own_kinds):
+            return f"it does not run work of kind {kind!r}" if beacon.slots else "it takes no work"
         if not checked and not self.reputation.trusts(node, now):
             return "its results were recently outvoted"
         if self._is_suspended(node, now):

@@ -48,6 +48,7 @@ from meshd.scheduler.jobs.restored_rows import RESTORED_ROW
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.job_keys import key_fault
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
 from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow
 from meshd.scheduler.standing.expired_orders import EXPIRED_ORDERS_ROW, ExpiredOrders
@@ -56,7 +57,7 @@ from meshd.scheduler.standing.tasks import ENDS, START_RETRY_NS, Tasks
 from protocols.bounds import NANOSECONDS_MAX, PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
-from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.jobspec import JobSpec
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import image_for
 from protocols.standing import (
@@ -301,7 +302,7 @@ class StandingMember:
             return "kind-not-allowed"
         if spec.image and not image_for(spec.image, advertised_by(self._router, self._me)):
             return "kind-not-allowed"
-        if not is_standing_spec(spec):
+        if key_fault(spec, "a standing job"):
             return "bad-job"
         return "no-slots" if policy.slots == 0 else ""
 
@@ -507,14 +508,3 @@ class StandingMember:
             return duty.problem or "fetching"
         views = map(self._scheduler.coordinator.find, duty.running)
         return "no-candidates" if any(view and view.unplaceable for view in views) else "running"
-
-
-def is_standing_spec(spec: JobSpec) -> bool:
-    """Return whether a job can be a standing job's program.
-
-    It must be one shard without an input, which needs no other node, and its environment must have
-    room for `FILE_VARIABLE`.
-    """
-    is_plain = spec.shards == (ShardSpec(command=spec.shards[0].command),) and not spec.stages
-    is_local = spec.verify == "none" and not spec.piped and spec.placement == PlacementSpec()
-    return is_plain and is_local and len(spec.env or ()) < 64

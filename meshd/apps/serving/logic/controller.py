@@ -24,6 +24,7 @@ from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.base.waits import Pace
 from meshd.network.forwarding.liveness import Liveness
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.placement.eligibility import FailedNodes
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX
 from protocols.jobspec import ANY_ACCELERATOR
@@ -177,7 +178,7 @@ class ModelController:
         """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
         self._resized_at: dict[Place, Instant] = {}
-        self._excluded: dict[NodeId, Instant] = {}
+        self._excluded = FailedNodes()
 
     @property
     def assignments(self) -> list[ReplicaAssignment]:
@@ -247,13 +248,13 @@ class ModelController:
         self._liveness.on_heard((node, state.stage))
         if state.state == "failed":
             self.failure = node, state
-            self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
+            self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
             replica.renew_at = now + self._pace.stretch(LOAD_RETRY_NS)
         elif state.state == "ready":
             if self.failure is not None and self.failure[1].stage == state.stage:
                 self.failure = None
             if not any(n == node and r.last.code for (n, _), r in self.replicas.items()):
-                self._excluded.pop(node, None)
+                self._excluded.discard(node)
 
     def on_locate(self, node: NodeId, usage: Usage, now: Instant) -> Outgoing:
         """Register or refresh a client, and return the reply that tells it where the replicas are.
@@ -281,7 +282,7 @@ class ModelController:
             The messages to send (load and unload requests, and changed directories), and the
                 handovers that took place in this call.
         """
-        self._excluded = {node: end for node, end in self._excluded.items() if end > now}
+        self._excluded.expire(now)
         oldest = now - self._pace.stretch(CLIENT_NS)
         self.clients = {n: each for n, each in self.clients.items() if each.heard_at > oldest}
         self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
@@ -394,7 +395,7 @@ class ModelController:
 
         old = self._coverage_reader.old_nodes() if self.deployment.avoids_old_nodes else set()
         avoided = old if old and without(old).delays else set()
-        excluded = sorted(self._excluded, key=lambda node: (self._excluded[node], node))
+        excluded = list(self._excluded)
         if not (coverage := without({*avoided, *excluded}, only_fit=True)).delays:
             while not (coverage := without({*avoided, *excluded})).delays and excluded:
                 del excluded[0]
@@ -478,7 +479,7 @@ class ModelController:
             elif now >= replica.renew_at:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
-                    self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
+                    self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
                 outgoing.append((node, Load(self._spec, stage, self.term, self._accelerator)))
         self._liveness.retain(self.replicas)
         return outgoing

@@ -15,6 +15,7 @@ from meshd.apps.serving.logic.proximity import Proximity
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
 from meshd.routing.tolerances import NO_WAIT, TRANSFER
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import (
     PassFinder,
@@ -169,5 +170,5 @@ class CoverageReader:
         if self._router.outages.is_leaving(node):
             return False
         idle = member.presence.idle
-        offers = idle is not None and idle.slots > 0 and (node == self._me or "onnx" in idle.kinds)
+        offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)
         return offers and self._router.directory.supports(node, abilities.BYTE_STREAMS)

@@ -1,0 +1,198 @@
+"""The table that says which keys of a `JobSpec` each kind of work honours, ignores or refuses.
+
+An ordinary job honours every key. Services, standing jobs and executors derive jobs of one shard
+from the specification that they are given, so some keys make no sense for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+from protocols.errors import InputError
+from protocols.jobspec import JobSpec, ShardSpec
+
+DerivedWork: TypeAlias = Literal["a service", "a standing job", "an executor"]
+"""A kind of work other than an ordinary job, as messages name it."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyRule:
+    """The treatment of work that sets a key which it cannot honour."""
+
+    verdict: Literal["ignored", "refused", "invalid"]
+    """An ignored key causes a warning, and the others keep the work from starting.
+
+    Only an invalid key also disqualifies work that is stored or comes from a peer, because an
+    earlier release may have accepted a refused one.
+    """
+    reason: str
+    unless: Callable[[JobSpec], bool] = lambda _: False
+    """The test for values, besides the default, that are harmless."""
+    code: str = ""
+    """The error code, if it is not the usual one for the kind of work."""
+
+
+KeyRow: TypeAlias = dict[DerivedWork, KeyRule]
+"""The rules for one key. A kind of work that has no rule honours the key."""
+
+
+def _row(
+    service: KeyRule | None = None, standing: KeyRule | None = None, executor: KeyRule | None = None
+) -> KeyRow:
+    works: tuple[DerivedWork, ...] = ("a service", "a standing job", "an executor")
+    rules = zip(works, (service, standing, executor), strict=True)
+    return {work: rule for work, rule in rules if rule}
+
+
+def _for_all(rule: KeyRule) -> KeyRow:
+    return _row(rule, rule, rule)
+
+
+def _each(keys: str, row: KeyRow, prefix: str = "") -> dict[str, KeyRow]:
+    return {prefix + key: row for key in keys.split()}
+
+
+def _is_unreplicated(spec: JobSpec) -> bool:
+    return spec.guardians == 1
+
+
+JOB_KEYS: dict[str, KeyRow] = {
+    **_each("name stage kind model files parts python environments accelerator", {}),
+    **_each("image user entrypoint shm_mb network", {}),
+    **_each("estimate_s output_bytes priority shards.command", {}),
+    **_each("wall_s memory_mb output_mb fuel scratch_mb cores reserved_mb", {}, "limits."),
+    "shards": _for_all(
+        KeyRule("invalid", "it must be exactly one shard", lambda spec: len(spec.shards) == 1)
+    ),
+    **_each(
+        "stages shards.stage shards.takes shards.input",
+        _row(
+            service=KeyRule("invalid", "a turn is one shard, whose input is its state"),
+            standing=KeyRule("invalid", "a run is one shard, which reads one file"),
+        ),
+    ),
+    **_each(
+        "shards.held_by shards.input_bytes shards.gathered",
+        _row(
+            service=KeyRule("refused", "a turn's input is its state"),
+            standing=KeyRule("invalid", "a run reads one file"),
+        ),
+    ),
+    **_each(
+        "shards.more_inputs shards.expected_bytes shards.weight",
+        _row(standing=KeyRule("invalid", "a run reads one file")),
+    ),
+    **_each(
+        "labels operator nodes region sunlit",
+        _row(standing=KeyRule("invalid", "each node runs it on its own files")),
+        "placement.",
+    ),
+    "placement.spread": _row(
+        service=KeyRule("ignored", "it runs on one node at a time"),
+        standing=KeyRule("invalid", "each node runs it on its own files"),
+    ),
+    **_each(
+        "verify tolerance",
+        _row(
+            service=KeyRule("refused", "a turn runs on one node, so no other can confirm it"),
+            standing=KeyRule("invalid", "each node runs it alone"),
+            executor=KeyRule("refused", "a worker has no output to compare"),
+        ),
+    ),
+    "piped": _row(
+        service=KeyRule("refused", "a turn's input is its state"),
+        standing=KeyRule("invalid", "a run reads one file"),
+    ),
+    **_each(
+        "publish publish_copies speculate",
+        _row(
+            service=KeyRule("invalid", "a turn's output is its state"),
+            standing=KeyRule("refused", "its results go to this node"),
+            executor=KeyRule("refused", "a worker's results go through its pipe"),
+        ),
+    ),
+    "reuse": _row(
+        service=KeyRule("invalid", "every turn has to run"),
+        standing=KeyRule("refused", "it already runs only once for each file"),
+        executor=KeyRule("refused", "every worker has to run"),
+    ),
+    "outputs_of": _for_all(
+        KeyRule("invalid", "only an ordinary job can have 'outputs_of'", code="bad-job")
+    ),
+    "env": _row(
+        standing=KeyRule(
+            "invalid",
+            "there is room for at most 63 environment variables beside MESHD_FILE",
+            lambda spec: len(spec.env or ()) < 64,
+        )
+    ),
+    "sink": _row(
+        service=KeyRule("ignored", "its state goes to the nodes that manage it"),
+        standing=KeyRule("ignored", "its results go to this node"),
+    ),
+    "guardians": _row(
+        service=KeyRule("ignored", "give them to the service, not to its job", _is_unreplicated),
+        standing=KeyRule("ignored", "each node runs it alone", _is_unreplicated),
+    ),
+    "deadline_s": _row(
+        standing=KeyRule(
+            "ignored",
+            "only limits.wall_s limits a run",
+            lambda spec: spec.limits.wall_s <= spec.deadline_s,
+        )
+    ),
+    **_each(
+        "retries limits.checkpoint_s",
+        _row(service=KeyRule("ignored", "a new turn replaces a failed one, from the same state")),
+    ),
+    "live_output": _row(
+        service=KeyRule("ignored", "a turn's output is its state"),
+        standing=KeyRule("ignored", "a result travels only when it is complete"),
+    ),
+    "keep_going": _for_all(KeyRule("ignored", "each of its jobs has only one shard")),
+}
+"""The row of every key of `JobSpec`, and of its shard, its placement and its limits."""
+
+_DEFAULTS = JobSpec("", "command", (ShardSpec(),))
+"""A job that sets no optional key."""
+
+
+def check_keys(spec: JobSpec, work: DerivedWork) -> list[str]:
+    """Check the keys of work that is to start, and return a warning for each ignored one.
+
+    Raises:
+        InputError: "bad-service" or "bad-job" if the work cannot have one of the keys.
+    """
+    warnings = []
+    for rule, message in _broken_rules(spec, work):
+        if rule.verdict != "ignored":
+            code = rule.code or ("bad-service" if work == "a service" else "bad-job")
+            raise InputError(code, message)
+        warnings.append(message)
+    return warnings
+
+
+def key_fault(spec: JobSpec, work: DerivedWork) -> str:
+    """Return why work that is stored or comes from a peer is invalid, or "" if it is valid."""
+    faults = (message for rule, message in _broken_rules(spec, work) if rule.verdict == "invalid")
+    return next(faults, "")
+
+
+def _broken_rules(spec: JobSpec, work: DerivedWork) -> Iterator[tuple[KeyRule, str]]:
+    """Yield the rule and a message for each key that is set, but that the work does not honour."""
+    for key, row in JOB_KEYS.items():
+        if (rule := row.get(work)) is None:
+            continue
+        value = _value(spec, key)
+        if value is False or value in ("", _value(_DEFAULTS, key)) or rule.unless(spec):
+            continue
+        verb = "ignores" if rule.verdict == "ignored" else "cannot have"
+        yield rule, f"{work} {verb} {key.removeprefix('shards.')!r}: {rule.reason}"
+
+
+def _value(spec: JobSpec, key: str) -> object:
+    table, _, name = key.rpartition(".")
+    owner = spec.shards[0] if table == "shards" else getattr(spec, table, spec)
+    return getattr(owner, name)
