@@ -14,9 +14,10 @@ applies whenever the leader or the follower runs that release.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 
+from meshd.scheduler.replication.config import RaftConfig
 from meshd.scheduler.replication.leader import FollowerProgress
 from meshd.scheduler.replication.state import HardState
 from protocols.guard import NOBODY, AppendReply, AppendRows, Incarnation
@@ -26,17 +27,16 @@ Followers = Mapping[NodeId, FollowerProgress]
 """A leader's view of each of its voting followers and learners."""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class GuardianAdmission:
     """The rules of admission for one member of a Raft group, as a follower and as the leader."""
 
     me: NodeId
-    incarnation: Incarnation = 1
-    """A number that this node has never used before it last lost or deleted the job's record."""
-    founders: Callable[[], Mapping[NodeId, Incarnation]] = dict
-    """Returns the incarnations that the first members had before the job existed."""
-    lists_absent: Callable[[NodeId], bool] = lambda leader: True
-    """Returns whether a leader lists its absent members, unlike release 0.3.0."""
+    config: RaftConfig
+
+    @property
+    def incarnation(self) -> Incarnation:
+        return self.config.incarnation
 
     # --- a follower without a record --------------------------------------------------------------
 
@@ -44,7 +44,7 @@ class GuardianAdmission:
         """Return whether a leader of an earlier release would count a provisional copy."""
         voters = (*append.members, *append.before)
         is_counted = self.me in voters and self.me not in (append.absent or ())
-        return append.admits is None and is_counted and self.lists_absent(leader)
+        return append.admits is None and is_counted and self.config.lists_absent(leader)
 
     def is_admitted_by(self, append: AppendRows, state: HardState) -> bool:
         """Return whether an append that was not refused admits this node, which now has `state`."""
@@ -68,7 +68,7 @@ class GuardianAdmission:
         elif reply.applicant != progress.applicant:
             progress.applicant = reply.applicant
             progress.is_quote_sent = False
-            if reply.applicant == self.founders().get(node):
+            if reply.applicant == self.config.founders().get(node):
                 progress.admit_at = 0
             elif state.voters == (self.me,):  # A sole voter cannot have been deposed.
                 progress.admit_at = state.held.version
@@ -95,7 +95,7 @@ class GuardianAdmission:
         if progress.admit_at or (progress.matched.version and not progress.is_provisional):
             return NOBODY
         progress.is_quote_sent = progress.applicant is not None
-        return progress.applicant or self.founders().get(node, NOBODY)
+        return progress.applicant or self.config.founders().get(node, NOBODY)
 
     def needs_newer_state(self, followers: Followers, state: HardState) -> bool:
         """Return whether an admission waits for a state that the leader has yet to write."""

@@ -8,6 +8,7 @@ A pass can also fail unexpectedly, so a member behind passes gets time for that 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from meshd.scheduler.replication.state import HardState
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -25,27 +26,31 @@ It takes the time at which the first message is sent, and includes the waits of 
 """
 
 
+class GapForecast(NamedTuple):
+    """The predictions from which a member learns of the gaps towards another node at some time."""
+
+    gap_ns: GapTime
+    is_planned: Callable[[NodeId, Instant], bool]
+    """Returns whether a gap at the given time is in the plan, and not due to failures."""
+    grace_ns: Callable[[NodeId, Instant], Duration]
+    """Returns for how long a pass may hide a node before `gap_ns` shows that, or 0."""
+
+
+NO_GAPS = GapForecast(lambda node, at: 0, lambda node, at: True, lambda node, at: 0)
+"""The forecast for a group in which no gap excuses a silent member."""
+
+
 class GapWaits:
-    """Tracks the messages of one Raft member that wait for a contact, at most one for each peer.
+    """Tracks the messages of one Raft member that wait for a contact, at most one for each peer."""
 
-    Args:
-        is_planned: Tells whether a gap at the given time is in the plan, or is due to failures.
-        grace_ns: Returns for how long a pass may hide a node before `gap_ns` shows that, or 0.
-    """
-
-    def __init__(
-        self,
-        gap_ns: GapTime = lambda node, at: 0,
-        is_planned: Callable[[NodeId, Instant], bool] = lambda node, at: True,
-        grace_ns: Callable[[NodeId, Instant], Duration] = lambda node, at: 0,
-    ) -> None:
-        self.grace_ns = grace_ns
+    def __init__(self, forecast: GapForecast) -> None:
+        self.grace_ns = forecast.grace_ns
         self._overdue_at: dict[NodeId, Instant] = {}
         """The time at which each leader's silence first lacked a gap that explains it."""
         self._requested_terms: dict[NodeId, int] = {}
         """The term for which each node last requested a vote or a pre-vote."""
-        self._gap_ns = gap_ns
-        self._is_planned = is_planned
+        self._gap_ns = forecast.gap_ns
+        self._is_planned = forecast.is_planned
         self._until: dict[NodeId, Instant] = {}
 
     def excused_until(self, node: NodeId) -> Instant:

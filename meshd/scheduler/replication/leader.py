@@ -10,7 +10,7 @@ from bisect import bisect_right
 from dataclasses import dataclass, field
 
 from meshd.base.waits import Pace
-from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.register import is_replaceable
 from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
 from protocols.guard import NOBODY, AppendReply, AppendRows, Incarnation, Version
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
@@ -102,9 +102,9 @@ class LeaderState:
         }
 
     def on_written(self, rows: dict[str, bytes], version: Version) -> None:
-        """Record the rows of a new state. A replaced register moves to the end of `changed`."""
-        if REGISTER_KEY in rows:
-            self.changed.pop(REGISTER_KEY, None)
+        """Record the rows of a new state. A replaced row moves to the end of `changed`."""
+        for key in filter(is_replaceable, rows):
+            self.changed.pop(key, None)
         self.changed |= dict.fromkeys(rows, version)
 
     def send_soon(self, now: Instant) -> None:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshd.base.timers import Timers
 from meshd.base.waits import Pace
-from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapWaits
+from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapForecast, GapWaits
 from meshd.scheduler.replication.leader import (
     LEADER_HEARTBEAT_NS,
     SUSPENDED,
@@ -74,13 +74,13 @@ class LeaderQuiescence:
     def __init__(
         self,
         trip_ns: TripTime,
-        gaps: GapWaits,
+        gaps: GapForecast,
         pace: Pace,
         is_eligible: Callable[[NodeId, Instant], bool],
         on_resumed: Callable[[JobId, Instant], None],
     ) -> None:
         self._trip_ns = trip_ns
-        self._gaps = gaps
+        self._gaps = GapWaits(gaps)
         self._pace = pace
         self._is_eligible = is_eligible
         self._on_resumed = on_resumed
@@ -235,12 +235,12 @@ class FollowerQuiescence:
     def __init__(
         self,
         trip_ns: TripTime,
-        gaps: GapWaits,
+        gaps: GapForecast,
         pace: Pace,
         on_resumed: Callable[[JobId, Instant], None],
     ) -> None:
         self._trip_ns = trip_ns
-        self._gaps = gaps
+        self._gaps = GapWaits(gaps)
         self._pace = pace
         self._on_resumed = on_resumed
         self._sessions: dict[NodeId, _FollowerSession] = {}

@@ -1,4 +1,4 @@
-"""Raft consensus for the record of one job: write-once rows, and one replaceable `register`.
+"""Raft consensus for the record of one job: write-once rows, and a replaceable `register`.
 
 `RaftNode` is one member of the group. It follows Raft (Ongaro and Ousterhout 2014), but replicates
 a single versioned state instead of a log. Each state is numbered (term, version) and replaces the
@@ -20,13 +20,13 @@ must persist before it sends the messages. `reconfiguration` decides which nodes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
-from meshd.base.waits import REAL_TIME, Pace
 from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
+from meshd.scheduler.replication.config import RaftConfig
 from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapWaits
 from meshd.scheduler.replication.leader import (
     LEADER_HEARTBEAT_NS,
@@ -34,7 +34,7 @@ from meshd.scheduler.replication.leader import (
     LeaderState,
     split_append,
 )
-from meshd.scheduler.replication.register import REGISTER_KEY, Register, register_faults
+from meshd.scheduler.replication.register import REGISTER_KEY, Register, is_replaceable
 from meshd.scheduler.replication.state import (
     END_KEY,
     NO_STATE,
@@ -42,9 +42,7 @@ from meshd.scheduler.replication.state import (
     HardState,
     PartialState,
     RaftOutput,
-    RowCheck,
     StateVersion,
-    TripTime,
 )
 from protocols.appended import shortened
 from protocols.guard import (
@@ -56,7 +54,7 @@ from protocols.guard import (
     RequestVote,
     VoteReply,
 )
-from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
 ELECTION_TIMEOUT_NS = 6 * SECOND
 """Time without a heartbeat, on top of the predicted delay, before a follower starts an election."""
@@ -67,9 +65,6 @@ STAGGER_NS = 700 * MILLISECOND
 Staggered timeouts make split votes rare, as randomised timeouts do in standard Raft.
 """
 
-CATCH_UP_NS = MINUTE
-"""Time that a learner is given to fetch the job's blobs, after which it must report progress."""
-
 LEARNER_NS = 30 * SECOND
 """Time after its election timeout at which a learner that hears from no leader deletes the job."""
 
@@ -78,43 +73,23 @@ HEAD_KEY = ""
 
 
 class RaftNode:
-    """One voting member or learner of the Raft group that replicates a job's record.
+    """One voting member or learner of the Raft group that replicates a job's record."""
 
-    Args:
-        trip_ns: Predicts the one-way delay to another node, which is added to every timeout.
-        check: Validates rows from the leader before they are stored. Accepts all by default.
-        pace: Stretches the heartbeat interval and every timeout, but no predicted delay.
-    """
-
-    def __init__(
-        self,
-        me: NodeId,
-        job: JobId,
-        trip_ns: TripTime,
-        check: RowCheck = lambda held, new: {},
-        pace: Pace = REAL_TIME,
-    ) -> None:
-        self._check = check
+    def __init__(self, me: NodeId, job: JobId, config: RaftConfig) -> None:
         self.me = me
         self.job = job
-        self._trip_ns = trip_ns
-        self.pace = pace
+        self.config = config
+        self.pace = config.pace
+        self._trip_ns = config.trip_ns
         self.hard_state = HardState()
         self.rows: dict[str, bytes] = {}
-        self.register = Register()
+        self.register = Register(config.stored_blobs)
         self.has_blobs = False
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
-        self.admission = GuardianAdmission(me)
+        self.admission = GuardianAdmission(me, config)
         self._is_stored_as_forming = False
         """Whether a restart would make this node believe that its group is still forming."""
-        self.is_retiring: Callable[[NodeId, Instant], bool] = lambda node, now: False
-        """Returns whether a node is about to leave for good, and so must give up its role."""
-        self.hands_over = False
-        """Whether a retiring leader names a successor, which skips its timeout (TimeoutNow)."""
-        self.gaps = GapWaits()
-        """The predicted gaps towards the other members. By default there are none."""
-        self.catch_up_ns = CATCH_UP_NS
-        """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
+        self.gaps = GapWaits(config.gaps)
         self._partial = PartialState()
         self.election_at: Instant = 0
         """Time at which the election timeout expires, unless the leader is heard from first."""
@@ -188,9 +163,9 @@ class RaftNode:
         return tuple(node for node in nodes if node != self.me)
 
     @property
-    def pending_rows(self) -> dict[str, bytes]:
+    def pending_rows(self) -> Mapping[str, bytes]:
         """The stored rows together with the proposed rows that wait for the next state."""
-        return self.rows | self._pending
+        return self.rows | self._pending if self._pending else self.rows
 
     def committed_rows(self, known: Container[str]) -> dict[str, bytes]:
         """Return the leader's committed write-once rows whose keys are not in `known`."""
@@ -198,7 +173,7 @@ class RaftNode:
         changed = self._leader.changed
         settled = self.hard_state.settled
         fresh = (key for key in self.rows if key not in known and changed.get(key, 1) <= settled)
-        return {key: self.rows[key] for key in fresh if key != REGISTER_KEY}
+        return {key: self.rows[key] for key in fresh if not is_replaceable(key)}
 
     def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
         """Return the responsive learners that are admitted and have the job's rows and blobs.
@@ -213,13 +188,13 @@ class RaftNode:
         ready = (node for node in self._responsive_learners(now) if self.followers[node].has_blobs)
         return tuple(node for node in ready if is_alone or not self.followers[node].is_provisional)
 
-    def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
+    def active_learners(self, now: Instant, catch_up_ns: Duration) -> tuple[NodeId, ...]:
         """Return the responsive learners that are caught up, copying or within `catch_up_ns`."""
         return tuple(
             node
             for node in self._responsive_learners(now)
             if (self.followers[node].has_blobs or self.followers[node].is_copying)
-            or now - self.followers[node].since <= self.pace.stretch(self.catch_up_ns)
+            or now - self.followers[node].since <= self.pace.stretch(catch_up_ns)
         )
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
@@ -291,6 +266,15 @@ class RaftNode:
             self._leader = LeaderState(self.pace, version, changed=dict.fromkeys(rows, version))
             self._leader.set_followers(self.others, now)
 
+    def resign_after_restart(self, now: Instant) -> None:
+        """Make a restored leader stand for election at once, instead of resuming its term.
+
+        The leader of a forming group stays, because too few of its members could vote.
+        """
+        if self.hard_state.voice == self.me and not is_forming(self.hard_state):
+            self._follow(None, self.hard_state.term, now)
+            self.election_at = now
+
     def vouch(self, ends_at: Instant) -> None:
         """Let a member without any record vote. The caller has proved that it never had one."""
         if self.hard_state.acknowledged is None:
@@ -301,14 +285,13 @@ class RaftNode:
         """Propose rows for commitment. Only the leader may call this.
 
         Rows that are proposed while a state is being committed are batched into the next state.
-        A key that is already stored or proposed keeps its first value, except for `REGISTER_KEY`,
-        which takes the last. This node must have the blob that the register names.
+        A key that is already stored or proposed keeps its first value, except that a row of the
+        register takes the last. This node must have the blobs that the rows name.
         """
         output = RaftOutput()
         new = {key: value for key, value in rows.items() if key not in self.rows}
-        self._pending = new | self._pending
-        if REGISTER_KEY in rows:
-            self._pending[REGISTER_KEY] = rows[REGISTER_KEY]
+        replaced = {key: value for key, value in rows.items() if is_replaceable(key)}
+        self._pending = new | self._pending | replaced
         self._advance(output, now)
         return output
 
@@ -366,6 +349,10 @@ class RaftNode:
         self.has_blobs = True
         return output
 
+    def on_blobs_lost(self) -> None:
+        """Record that this node lacks one of the job's files, and so cannot be elected."""
+        self.has_blobs = False
+
     def wake(self, now: Instant) -> RaftOutput:
         """Handle an expired timer.
 
@@ -377,7 +364,7 @@ class RaftNode:
         if due is None or due > now:
             return output
         if successor := self._successor(now):
-            if self.hands_over:
+            if self.config.hands_over:
                 self._send_due(output, now, successor)
             self._follow(None, self.hard_state.term, now)
             self._persist(output)
@@ -395,10 +382,11 @@ class RaftNode:
 
     def _successor(self, now: Instant) -> NodeId | None:
         """Return a voter that stays and is ready to be elected, if this leader is retiring."""
-        if self._leader is None or not self.is_retiring(self.me, now) or self.is_job_ended:
+        is_retiring = self.config.is_retiring
+        if self._leader is None or not is_retiring(self.me, now) or self.is_job_ended:
             return None
         current = {*self._leader.holders(self.hard_state.held)} & {*self.hard_state.members}
-        ready = (n for n in current if self.followers[n].has_blobs and not self.is_retiring(n, now))
+        ready = (n for n in current if self.followers[n].has_blobs and not is_retiring(n, now))
         return min(ready, default=None)
 
     # --- the leader -----------------------------------------------------------------------------
@@ -584,7 +572,7 @@ class RaftNode:
                 self.election_at = now
 
     def _store(self, source: NodeId, append: AppendRows, output: RaftOutput) -> bool:
-        """Store the state in an append once it is complete and valid, and its blob is here.
+        """Store the state in an append once it is complete and valid, and its blobs are here.
 
         Returns:
             True if the append is a delta against a version that this node lacks, so that the leader
@@ -608,10 +596,10 @@ class RaftNode:
         rows = self._partial.add(identity, append.part, append.parts, append.rows)
         if rows is not None:
             held = self.rows if append.base else {}
-            output.refused = self._check(held, rows) or register_faults(rows)
+            output.refused = self.config.check(held, rows)
         if output.refused:
             return False
-        if rows is None or self.register.defer(source, append, rows):
+        if rows is None or self.register.defer(source, append, rows, self.config.blobs_in(rows)):
             ends_at = max(state.ends_at, append.ends_at)  # Wait for the rest until the deadline.
             self.hard_state = replace(self.hard_state, ends_at=ends_at)
             return False
@@ -629,7 +617,7 @@ class RaftNode:
 
     def _append_reply(self, lacks_base: bool = False) -> AppendReply:
         state = self.hard_state
-        applicant = self.admission.incarnation if state.acknowledged is None else None
+        applicant = self.config.incarnation if state.acknowledged is None else None
         stored = (*state.held, state.settled, self.has_blobs)
         return AppendReply(self.job, state.term, *stored, lacks_base, applicant=applicant)
 
@@ -653,7 +641,7 @@ class RaftNode:
         self.rows = {}
         self.has_blobs = False
         self._partial = PartialState()
-        self.register = Register(self.register.stored_blobs)
+        self.register = Register(self.config.stored_blobs)
         state = self.hard_state
         self.hard_state = HardState(
             term=state.term, voice=state.voice, ends_at=state.ends_at, dropped=state.acknowledged
@@ -665,7 +653,7 @@ class RaftNode:
     def election_timeout_ns(self, now: Instant) -> Duration:
         """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
-        behind = len(self.hard_state.voters) if self.is_retiring(self.me, now) else 0
+        behind = len(self.hard_state.voters) if self.config.is_retiring(self.me, now) else 0
         timeout_ns = self.pace.stretch(ELECTION_TIMEOUT_NS + (self._rank() + behind) * STAGGER_NS)
         if leader is None or leader == self.me:
             return timeout_ns

@@ -12,13 +12,16 @@ from dataclasses import dataclass, field
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, RaftNode
 from meshd.scheduler.replication.state import END_KEY, RaftOutput
 from protocols.guard import Members
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
 LOOK_NS = 5 * SECOND
 """Interval at which the leader checks whether its Raft group needs new members."""
 
 GONE_NS = 30 * SECOND
 """Time without a reply, on top of the predicted round trip, after which a member is replaced."""
+
+CATCH_UP_NS = MINUTE
+"""Time that a learner is given to fetch the job's blobs, after which it must report progress."""
 
 FindReplicas = Callable[[Collection[NodeId]], list[NodeId]]
 """A function that returns candidate members, best first, leaving out the nodes passed to it."""
@@ -32,6 +35,8 @@ class MembershipChange:
     """The target number of voting members, including the leader."""
     size_min: int = 1
     """The odd number of members below which the group does not shrink."""
+    extra_catch_up_ns: Duration = 0
+    """Time that a learner is given in addition to `CATCH_UP_NS`, because the job is large."""
     look_at: Instant = 0
     """Time of the next periodic search for new members."""
     tried: set[NodeId] = field(default_factory=set)
@@ -52,7 +57,7 @@ class MembershipChange:
         if gone:  # Other silent members probably failed at the same time, so replace them together.
             gone = raft.unresponsive(now, ELECTION_TIMEOUT_NS)
         living = (raft.me, *(n for n in state.members if n != raft.me and n not in gone))
-        staying = (raft.me, *(n for n in living[1:] if not raft.is_retiring(n, now)))
+        staying = (raft.me, *(n for n in living[1:] if not raft.config.is_retiring(n, now)))
         missing = self.wanted - len(staying)
         if is_due:
             output = self._invite(raft, missing, find, now)
@@ -64,7 +69,7 @@ class MembershipChange:
 
     def _invite(self, raft: RaftNode, missing: int, find: FindReplicas, now: Instant) -> RaftOutput:
         """Invite new learners if there are fewer active learners than `missing` members."""
-        active = raft.active_learners(now)
+        active = raft.active_learners(now, CATCH_UP_NS + self.extra_catch_up_ns)
         if missing <= len(active):
             return RaftOutput()
         invited = find({*raft.hard_state.members, *active, *self.tried})[: missing - len(active)]

@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from meshd.core import ServiceWanted
 from meshd.scheduler.jobs.guardian import replica
-from meshd.scheduler.replication import copy_progress, raft
+from meshd.scheduler.replication import copy_progress, reconfiguration
 from meshd.scheduler.replication.reconfiguration import LOOK_NS
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND
@@ -21,7 +21,7 @@ STALL_NS = 8 * SECOND
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch):
-    monkeypatch.setattr(raft, "CATCH_UP_NS", CATCH_UP_NS)
+    monkeypatch.setattr(reconfiguration, "CATCH_UP_NS", CATCH_UP_NS)
     monkeypatch.setattr(replica, "CATCH_UP_NS", CATCH_UP_NS)
     monkeypatch.setattr(replica.ReplicatedJob, "allow_for_copy", lambda *arguments: None)
     monkeypatch.setattr(copy_progress, "COPY_STALL_NS", STALL_NS)

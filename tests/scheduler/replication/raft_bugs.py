@@ -89,7 +89,7 @@ def first_part_is_enough(original):
 
 
 def blob_is_not_awaited(original):
-    return lambda self, source, append, rows: False
+    return lambda self, source, append, rows, blobs: False
 
 
 def uncommitted_register_is_read(original):

@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from random import Random
+from typing import Any
 
 from meshd.scheduler.placement.load_beacon import BEACON_TTL_NS
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
@@ -13,6 +14,7 @@ from meshd.scheduler.replication.reconfiguration import MembershipChange
 from meshd.scheduler.replication.state import RaftOutput, StateVersion, hard_states
 from protocols.guard import AppendRows, RaftMessage
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
+from tests.scheduler.replication.raft_member import configured
 
 JOB = JobId("job")
 """The id of the job that the group replicates."""
@@ -74,12 +76,12 @@ class RaftCluster:
         assert raft is not None
         return raft
 
-    def start(self, node: str) -> RaftNode:
+    def start(self, node: str, **changes: Any) -> RaftNode:
         member = self.nodes[NodeId(node)]
         assert member.raft is None and not member.lost
-        member.raft = RaftNode(NodeId(node), JOB, self.wait)
         member.life += 1
-        member.raft.admission.incarnation = member.life
+        config = configured(trip_ns=self.wait, incarnation=member.life, **changes)
+        member.raft = RaftNode(NodeId(node), JOB, config)
         if HEAD_KEY in member.disk:
             rows = {key: value for key, value in member.disk.items() if key != HEAD_KEY}
             member.raft.restore(hard_states.decode(member.disk[HEAD_KEY]), rows, self.now)

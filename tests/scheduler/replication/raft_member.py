@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import dataclasses
+from collections.abc import Mapping
 from typing import Any, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.base.waits import REAL_TIME
+from meshd.scheduler.replication.config import RaftConfig
+from meshd.scheduler.replication.gap_waits import NO_GAPS, GapWaits
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
-from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.register import REGISTER_KEY, is_replaceable
 from meshd.scheduler.replication.state import (
     HardState,
     RaftOutput,
@@ -40,9 +45,36 @@ def blob_named(text: str) -> Cid:
     return cid_of(text.encode())
 
 
-def register_row(text: str) -> dict[str, bytes]:
-    """Return a register whose value has a text, and names the blob with that text."""
-    return {REGISTER_KEY: msgpack.encode((blob_named(text), text))}
+def register_row(text: str, key: str = REGISTER_KEY) -> dict[str, bytes]:
+    """Return a row of the register whose value has a text, and names the blob with that text."""
+    return {key: msgpack.encode((blob_named(text), text))}
+
+
+def blobs_in(rows: Mapping[str, bytes]) -> list[Cid]:
+    return [msgpack.decode(rows[key])[0] for key in sorted(rows) if is_replaceable(key)]
+
+
+def configured(**changes: Any) -> RaftConfig:
+    """Return a configuration without delays, gaps or retirements, unless `changes` add them."""
+    usual = RaftConfig(
+        pace=REAL_TIME,
+        trip_ns=lambda node, at: 0,
+        gaps=NO_GAPS,
+        check=lambda held, new: {},
+        blobs_in=blobs_in,
+        stored_blobs=(),
+        incarnation=1,
+        founders=dict,
+        lists_absent=lambda leader: True,
+        is_retiring=lambda node, now: False,
+        hands_over=False,
+    )
+    return dataclasses.replace(usual, **changes)
+
+
+def gap_waits(**predictions: Any) -> GapWaits:
+    """Return the waits of a member whose forecast differs from `NO_GAPS` in some predictions."""
+    return GapWaits(NO_GAPS._replace(**predictions))
 
 
 class Member:
@@ -65,10 +97,10 @@ class Member:
         self._check = check
         self.restart()
 
-    def restart(self) -> None:
+    def restart(self, incarnation: int = 1) -> None:
         """Lose everything that is not on disk."""
-        self.raft = RaftNode(NodeId("a"), JOB, lambda node, at: 0, self._check)
-        self.raft.register.stored_blobs = self.blobs
+        config = configured(check=self._check, stored_blobs=self.blobs, incarnation=incarnation)
+        self.raft = RaftNode(NodeId("a"), JOB, config)
         self.raft.restore(self.stored_state, dict(sorted(self.stored_rows.items())), self.now)
         self.raft.has_blobs = bool(self.stored_rows)
 

@@ -8,6 +8,7 @@ whole group is a few integers.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator
 from copy import copy, deepcopy
 from dataclasses import dataclass, field
@@ -23,11 +24,15 @@ from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.replication import state as raft_state
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
-from meshd.scheduler.replication.register import REGISTER_KEY, blob_of
+from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import NO_STATE, RaftOutput, StateVersion, hard_states
 from protocols.guard import TERM_MAX, RaftMessage, RequestVote
 from protocols.types import HOUR, Cid, JobId, NodeId
-from tests.scheduler.replication.raft_member import blob_named, register_row
+from tests.scheduler.replication.raft_member import (
+    blob_named,
+    configured,
+    register_row,
+)
 from tests.state_search import SearchResult, search
 
 NOW = HOUR
@@ -120,6 +125,10 @@ def history_in(value: bytes | None) -> str:
     return msgpack.decode(value)[1] if value else ""
 
 
+def blob_of(value: bytes | None) -> Cid | None:
+    return msgpack.decode(value)[0] if value else None
+
+
 class Group(NamedTuple):
     """A state of the search. The members and messages are numbers that `RaftModel` assigns."""
 
@@ -144,10 +153,9 @@ class Guardian:
     def start(self) -> None:
         self.starts += 1
         founders = self.founders
-        self.raft = RaftNode(self.name, JobId("job"), lambda node, at: 0)
-        self.raft.admission.incarnation = GuardianMemory(self.starts).incarnation_for(self.raft.job)
-        self.raft.admission.founders = lambda: founders
-        self.raft.hands_over = True
+        incarnation = GuardianMemory(self.starts).incarnation_for(JobId("job"))
+        config = configured(incarnation=incarnation, founders=lambda: founders, hands_over=True)
+        self.raft = RaftNode(self.name, JobId("job"), config)
         if self.disk:
             rows = {key: value for key, value in sorted(self.disk.items()) if key != HEAD_KEY}
             self.raft.restore(hard_states.decode(self.disk[HEAD_KEY]), rows, NOW)
@@ -156,7 +164,7 @@ class Guardian:
     def copy(self) -> Guardian:
         """Return an independent copy. It shares what never changes, to save time."""
         raft = self.raft
-        shared = (raft.hard_state, raft.pace, raft.gaps, raft.admission)
+        shared = (raft.hard_state, raft.config, raft.pace, raft.gaps, raft.admission)
         copies: dict[int, object] = {id(each): each for each in shared}
         copies |= {id(progress): copy(progress) for progress in raft.followers.values()}
         twin = copy(self)
@@ -180,10 +188,11 @@ class Guardian:
             case ["create"]:
                 return raft.bootstrap({"job": b"job"}, 2 * NOW, NOW, tuple(self.founders))
             case ["resign"]:
-                with patch.object(raft, "is_retiring", lambda node, now: node == self.name):
+                config = dataclasses.replace(raft.config, is_retiring=lambda n, now: n == self.name)
+                with patch.object(raft, "config", config):
                     return self.act("timer")
             case ["fetch", outcome]:
-                blob = raft.register.deferred.blob
+                blob = raft.register.awaited[0]
                 self._keep_blobs({*self.blobs, blob} if outcome == "succeeds" else {*self.blobs})
                 ready = raft.register.end_fetch(blob)
                 return self.receive(ready.source, ready.append) if ready else RaftOutput()
@@ -279,7 +288,9 @@ class Guardian:
 
     def identity(self) -> str:
         fields = vars(self.raft).items()
-        plain = (v for k, v in fields if not callable(v) and k not in ("gaps", "admission"))
+        plain = (
+            v for k, v in fields if not callable(v) and k not in ("config", "gaps", "admission")
+        )
         return repr((self.starts, sorted(self.disk.items()), *plain))
 
 

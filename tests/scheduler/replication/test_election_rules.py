@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.state import StateVersion
 from protocols.guard import AppendReply, RequestVote, VoteReply
 from protocols.types import MINUTE, SECOND
@@ -20,6 +19,7 @@ from tests.scheduler.replication.raft_member import (
     acknowledgement,
     append,
     candidate,
+    gap_waits,
     leader,
     nodes,
     sent,
@@ -182,7 +182,7 @@ def test_a_follower_does_not_lead_after_a_restart() -> None:
 
 def test_a_member_without_the_files_is_not_elected() -> None:
     a = Member()
-    a.raft.has_blobs = False
+    a.raft.on_blobs_lost()
     a.time_out()
     a.receive("b", vote(3, trial=True))
     a.receive("b", vote(3))
@@ -258,7 +258,7 @@ def test_a_leader_that_hears_a_quorum_refuses_a_candidate(trial: bool) -> None:
 
 def test_a_predicted_gap_causes_no_election() -> None:
     a = Member()
-    a.raft.gaps = GapWaits(lambda node, at: 10 * MINUTE - at)
+    a.raft.gaps = gap_waits(gap_ns=lambda node, at: 10 * MINUTE - at)
     assert a.time_out().messages == [] and not a.raft.is_candidate
 
 
@@ -266,7 +266,7 @@ def test_a_predicted_gap_causes_no_election() -> None:
 def test_only_a_long_gap_renews_a_silent_leaders_grace(gap_s: int, grace_end_s: int) -> None:
     """The leader is overdue at 100 s, and a gap begins just as its minute of grace ends."""
     (node,) = nodes("b")
-    gaps = GapWaits(lambda node, at: gap_s * SECOND, grace_ns=lambda node, at: MINUTE)
+    gaps = gap_waits(gap_ns=lambda node, at: gap_s * SECOND, grace_ns=lambda node, at: MINUTE)
     assert gaps.grace_end(node, 100 * SECOND) == 160 * SECOND
     gaps.recent_gap_end(node, 6 * SECOND, 160 * SECOND)
     assert gaps.grace_end(node, 700 * SECOND) == grace_end_s * SECOND
@@ -274,5 +274,5 @@ def test_only_a_long_gap_renews_a_silent_leaders_grace(gap_s: int, grace_end_s: 
 
 def test_a_predicted_gap_causes_no_retransmission() -> None:
     a = leader()
-    a.raft.gaps = GapWaits(lambda node, at: 10 * MINUTE - at)
+    a.raft.gaps = gap_waits(gap_ns=lambda node, at: 10 * MINUTE - at)
     assert [len(a.time_out().messages) for _ in range(3)] == [2, 0, 0]

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from meshd.base.waits import Pace
-from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, STAGGER_NS, RaftNode
 from meshd.scheduler.replication.state import RaftOutput
 from protocols.types import HOUR, SECOND, Instant, JobId, NodeId
+from tests.scheduler.replication.raft_member import configured, gap_waits
 
 SPEED = 300
 """The speed of the mission clock in these tests."""
@@ -26,9 +26,7 @@ def deliver(output: RaftOutput, source: RaftNode, to: RaftNode, now: Instant = T
 
 def new_group() -> tuple[RaftNode, RaftNode, RaftOutput]:
     """Return a leader, its only follower, and the append that has not been delivered yet."""
-    leader, follower = (
-        RaftNode(me, JobId("job"), lambda node, at: 0, pace=Pace(SPEED)) for me in (A, B)
-    )
+    leader, follower = (RaftNode(me, JobId("job"), configured(pace=Pace(SPEED))) for me in (A, B))
     return leader, follower, leader.bootstrap({"row": b""}, T0 + 10 * HOUR, T0, (B,))
 
 
@@ -65,7 +63,7 @@ def test_a_gap_within_the_stretched_election_timeout_excuses_the_leader() -> Non
     leader, follower, append = new_group()
     settle(leader, follower, append)
     gap_end = T0 + SPEED * ELECTION_TIMEOUT_NS // 2
-    follower.gaps = GapWaits(lambda node, at: max(0, gap_end - at))
+    follower.gaps = gap_waits(gap_ns=lambda node, at: max(0, gap_end - at))
     follower.wake(T0 + SPEED * (ELECTION_TIMEOUT_NS + STAGGER_NS))
     assert not follower.is_candidate
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.scheduler.replication.gap_waits import GapWaits
 from protocols.guard import MemberRemoved, RequestVote
 from protocols.types import SECOND
 from tests.scheduler.replication.raft_member import (
@@ -19,6 +18,7 @@ from tests.scheduler.replication.raft_member import (
     acknowledgement,
     append,
     candidate,
+    gap_waits,
     leader,
     nodes,
     sent,
@@ -121,7 +121,7 @@ def test_an_abandoned_learner_gives_up_between_two_gaps() -> None:
     due = a.raft.next_deadline()
     gap_ns = 10 * SECOND
     period_ns = 40 * SECOND
-    a.raft.gaps = GapWaits(lambda node, at: max(0, gap_ns - (at - due) % period_ns))
+    a.raft.gaps = gap_waits(gap_ns=lambda node, at: max(0, gap_ns - (at - due) % period_ns))
     a.time_out()
     assert a.raft.rows
     a.time_out()

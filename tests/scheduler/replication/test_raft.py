@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
 from meshd.scheduler.replication.state import END_KEY
@@ -12,6 +11,7 @@ from protocols.guard import RequestVote, VoteReply
 from protocols.types import MINUTE, SECOND, NodeId
 from tests.scheduler.replication.raft_cluster import JOB, RaftCluster
 from tests.scheduler.replication.raft_jobs import finish_job, propose, replicated_cluster
+from tests.scheduler.replication.raft_member import gap_waits
 
 
 def random_fault(cluster: RaftCluster) -> None:
@@ -100,7 +100,7 @@ def test_a_planned_gap_deposes_no_leader() -> None:
     cluster = replicated_cluster()
     gap_until = cluster.now + 5 * MINUTE
     for node in "abc":
-        cluster.raft_of(node).gaps = GapWaits(lambda node, at: max(0, gap_until - at))
+        cluster.raft_of(node).gaps = gap_waits(gap_ns=lambda node, at: max(0, gap_until - at))
     cluster.run(2)
     cluster.faults.cut_off = frozenset({NodeId("a")})
     cluster.run(290)
@@ -186,7 +186,7 @@ def test_followers_give_no_grace_to_a_leader_that_asks_for_votes() -> None:
     propose(cluster, "a", "shard 1")
     cluster.run(5)
     for node in "bc":
-        cluster.raft_of(node).gaps = GapWaits(grace_ns=lambda node, at: MINUTE)
+        cluster.raft_of(node).gaps = gap_waits(grace_ns=lambda node, at: MINUTE)
     cluster.crash("a")
     cluster.nodes[NodeId("a")].disk = old
     cluster.start("a")
@@ -253,12 +253,12 @@ def test_a_large_state_is_sent_in_parts() -> None:
 @pytest.mark.parametrize("hands_over", [True, False])
 def test_a_named_successor_is_elected_without_an_election_timeout(names, hands_over):
     cluster = RaftCluster(names, seed=1)
-    for name in names:
+    retiring = set()
+    first = cluster.start("a", hands_over=hands_over, is_retiring=lambda n, now: n in retiring)
+    for name in names[1:]:
         cluster.start(name)
-    first = cluster.raft_of("a")
     cluster.perform("a", first.bootstrap({"job": b"job"}, 2 * cluster.now, cluster.now))
     cluster.gather(names)
-    first.hands_over = hands_over
-    first.is_retiring = lambda node, now: node in "ab"
+    retiring.update("ab")
     cluster.run(2.5)
     assert cluster.leader() is (cluster.raft_of("c") if hands_over else None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.scheduler.jobs.guarded.record import row_faults
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput
 from protocols.guard import AppendRows
@@ -111,7 +112,8 @@ def test_the_register_is_final_after_the_end():
     assert a.propose(TWO).rows == {}
 
 
-@pytest.mark.parametrize("value", [b"", b"\x90", b"\x91\x01", b"\x91\xa1\xff"])
+@pytest.mark.parametrize("value", [b"", b"\x91\x01", b"\x91\xa1\xff"])
 def test_an_unreadable_register_is_refused(value):
-    output = Member().receive("b", append(2, 6, {REGISTER_KEY: value}, base=5))
+    a = Member({"service": b""}, row_faults)
+    output = a.receive("b", append(2, 6, {REGISTER_KEY: value}, base=5))
     assert (list(output.refused), output.rows, output.messages) == ([REGISTER_KEY], {}, [])

@@ -256,8 +256,7 @@ def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state(
 def test_a_provisional_copy_gives_no_vote_until_its_incarnation_is_quoted() -> None:
     a = wiped()
     a.receive("b", append(*HELD, admits=NOBODY))
-    a.restart()
-    a.raft.admission.incarnation = 2
+    a.restart(incarnation=2)
     a.receive("b", append(*HELD, admits=1))
     assert a.stored_rows == ROWS and not a.grants("c", 3)
     a.receive("b", append(*HELD, admits=2))

@@ -6,11 +6,10 @@ The messages are those of jobs' guardians, on a port of their own. A group has n
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist
@@ -23,6 +22,7 @@ from meshd.scheduler.jobs.guarded.record import (
     ServiceDefinition,
     ServiceState,
     TurnResult,
+    read_state,
     row_faults,
     row_key,
     stored_records,
@@ -35,10 +35,11 @@ from meshd.scheduler.jobs.ownership import OTHER_OPERATOR, Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
 from meshd.scheduler.placement.messenger import Messenger
-from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.replication.barriers import with_append_barrier, with_reply_barrier
+from meshd.scheduler.replication.config import RaftConfig
+from meshd.scheduler.replication.gap_waits import NO_GAPS
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
-from meshd.scheduler.replication.reconfiguration import GONE_NS
+from meshd.scheduler.replication.reconfiguration import GONE_NS, MembershipChange
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, hard_states
 from protocols.errors import ProtocolError
@@ -118,16 +119,14 @@ class ServiceGroups:
         """Rebuild the groups after a restart.
 
         A leader stands for election at once instead of resuming its term, because it may have been
-        deposed or have lost blobs. Only that of a forming group resumes, as too few could vote.
+        deposed or have lost blobs.
         """
         effects: list[Effect] = []
         for name, record in stored_records(rows).items():
             raft = self._add(JobId(name)).raft
             head = hard_states.decode(record.pop(HEAD_KEY))
-            resigns = head.voice == self._me and not is_forming(head)
-            raft.restore(replace(head, voice=None) if resigns else head, record, now)
-            if resigns:
-                raft.election_at = now
+            raft.restore(head, record, now)
+            raft.resign_after_restart(now)
         for name, pointer in POINTER_ROW.read(rows):
             if name in self.by_id or pointer.guardians != (self._me,):
                 (self.by_id.get(JobId(name)) or self._add(JobId(name))).point_to(pointer)
@@ -204,13 +203,22 @@ class ServiceGroups:
 
     def _add(self, name: JobId) -> ServiceGroup:
         replicator = self._scheduler.replicator
-        raft = RaftNode(self._me, name, replicator.routes.trip_ns, row_faults, self._context.pace)
-        group = self.by_id[name] = ServiceGroup(raft)
-        group.membership.size_min = GUARDIANS_MIN
-        raft.admission.incarnation = replicator.memory.incarnation_for(name)
-        raft.register.stored_blobs = self._context.pins
-        raft.hands_over = True
-        raft.is_retiring = partial(self.recruitment.should_leave, group)
+        config = RaftConfig(
+            pace=self._context.pace,
+            trip_ns=replicator.routes.trip_ns,
+            gaps=NO_GAPS,
+            check=row_faults,
+            blobs_in=_blobs_in,
+            stored_blobs=self._context.pins,
+            incarnation=replicator.memory.incarnation_for(name),
+            founders=dict,  # Every guardian but the first begins as a learner.
+            lists_absent=lambda leader: True,
+            is_retiring=lambda node, now: self.recruitment.should_leave(group, node, now),
+            hands_over=True,
+        )
+        membership = MembershipChange(size_min=GUARDIANS_MIN)
+        group: ServiceGroup = ServiceGroup(RaftNode(self._me, name, config), membership=membership)
+        self.by_id[name] = group
         return group
 
     def _after(self, group: ServiceGroup, output: RaftOutput, now: Instant) -> list[Effect]:
@@ -218,7 +226,7 @@ class ServiceGroups:
         raft = group.raft
         effects = group.read_rows()
         if group.missing_blobs:
-            raft.has_blobs = False
+            raft.on_blobs_lost()
         elif group.is_guardian and not raft.has_blobs:
             output = output.merge(raft.on_blobs_ready())
         if group.is_stopped:
@@ -253,7 +261,7 @@ class ServiceGroups:
         """Look up satellites for a group that is short, since a station may know only relays."""
         raft = group.raft
         gone = raft.unresponsive(now, GONE_NS)
-        lasting = [n for n in raft.others if n not in gone and not raft.is_retiring(n, now)]
+        lasting = [n for n in raft.others if n not in gone and not raft.config.is_retiring(n, now)]
         if len(lasting) + 1 >= group.definition.guardians:
             return []
         lookups = self._scheduler.coordinator.scout.search(PlacementSpec(), now, now, now)
@@ -278,3 +286,9 @@ class ServiceGroups:
         keys = [row_key(name, key) for key in (HEAD_KEY, *group.raft.rows)]
         deletions = [Persist(key, None) for key in (*keys, POINTER_ROW.prefix + name)]
         return [*deletions, *(self._on_step(group, now) if group.pointer else ())]
+
+
+def _blobs_in(rows: Mapping[str, bytes]) -> list[Cid]:
+    """Return the blobs that a guardian must have before it stores some valid rows."""
+    blob = read_state(rows[REGISTER_KEY]).blob if REGISTER_KEY in rows else None
+    return [blob] if blob else []

@@ -6,7 +6,7 @@ from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.scheduler.placement.gaps import Gaps
-from meshd.scheduler.replication.gap_waits import GapWaits
+from meshd.scheduler.replication.gap_waits import GapForecast
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -23,9 +23,7 @@ class GuardianRoutes:
         self._rates = RouteRates(me, router)
         self._gaps = gaps
         self._pace = router.pace
-
-    def new_gap_waits(self) -> GapWaits:
-        return GapWaits(self.gap_ns, self._router.is_gap_planned, self._grace_ns)
+        self.forecast = GapForecast(self.gap_ns, router.is_gap_planned, self._grace_ns)
 
     def trip_ns(self, node: NodeId, at: Instant) -> Duration:
         """Return the time that a message sent to `node` at `at` travels, without its waits.

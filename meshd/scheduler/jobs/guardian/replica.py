@@ -19,8 +19,8 @@ from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.leader import SUSPENDED
-from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
-from meshd.scheduler.replication.reconfiguration import MembershipChange
+from meshd.scheduler.replication.raft import RaftNode
+from meshd.scheduler.replication.reconfiguration import CATCH_UP_NS, MembershipChange
 from meshd.scheduler.replication.state import END_KEY
 from protocols.bounds import SHARDS_MAX
 from protocols.guard import CheckpointAvailable, Version
@@ -190,8 +190,8 @@ class ReplicatedJob:
             self.early_ns = 0 if START_KEY in self.raft.rows else row.following.early_ns or 0
         self.missing = dict.fromkeys(blobs_in_order(spec))
         self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), self.missing)
-        rows_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
-        self.raft.catch_up_ns = rows_ns + self.copy_ns
+        rows_ns = CATCH_UP_NS * max(0, len(spec.shards) // SHARDS_MAX - 1)
+        self.membership.extra_catch_up_ns = rows_ns + self.copy_ns
         return self.fetch(me)
 
     def allow_for_copy(

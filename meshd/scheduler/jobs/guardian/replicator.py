@@ -62,6 +62,7 @@ from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
 from meshd.scheduler.replication import barriers
+from meshd.scheduler.replication.config import RaftConfig
 from meshd.scheduler.replication.copy_progress import FetchAdvancedAt
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
@@ -178,10 +179,10 @@ class JobReplicator:
         self.live = self._table.live
         self.identities = self._table.identities
         self._leading = LeaderQuiescence(
-            routes.trip_ns, routes.new_gap_waits(), self._pace, self._may_quiesce, self._on_resumed
+            routes.trip_ns, routes.forecast, self._pace, self._may_quiesce, self._on_resumed
         )
         self._following = FollowerQuiescence(
-            routes.trip_ns, routes.new_gap_waits(), self._pace, self._on_resumed
+            routes.trip_ns, routes.forecast, self._pace, self._on_resumed
         )
         self._alone: dict[JobId, LedJob] = {}
         """The jobs that had too few candidate guardians, or found no room."""
@@ -574,15 +575,21 @@ class JobReplicator:
     # --- one job --------------------------------------------------------------------------------
 
     def _add(self, name: JobId) -> ReplicatedJob:
-        raft = RaftNode(self._me, name, self.routes.trip_ns, RecordCheck().faults, self._pace)
-        replica = ReplicatedJob(raft, self._holds, self._local_deadline)
-        raft.admission.incarnation = self.memory.incarnation_for(name)
-        raft.admission.founders = lambda: founders_of(raft.rows)
-        raft.admission.lists_absent = lambda leader: self._supports(
-            leader, abilities.JOB_IDENTITIES
+        config = RaftConfig(
+            pace=self._pace,
+            trip_ns=self.routes.trip_ns,
+            gaps=self.routes.forecast,
+            check=RecordCheck().faults,
+            blobs_in=lambda rows: (),  # A job's guardian fetches its blobs after it has the rows.
+            stored_blobs=(),
+            incarnation=self.memory.incarnation_for(name),
+            founders=lambda: founders_of(raft.rows),
+            lists_absent=lambda leader: self._supports(leader, abilities.JOB_IDENTITIES),
+            is_retiring=self._router.outages.is_retiring,
+            hands_over=False,
         )
-        replica.raft.is_retiring = self._router.outages.is_retiring
-        replica.raft.gaps = self.routes.new_gap_waits()
+        raft: RaftNode = RaftNode(self._me, name, config)
+        replica = ReplicatedJob(raft, self._holds, self._local_deadline)
         self._table.add(name, replica)
         return replica
 
