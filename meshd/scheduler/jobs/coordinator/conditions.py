@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.coordinator.setbacks import BUSY, FETCH_TIMEOUT
 from meshd.scheduler.jobs.states import Phase, WaitReason
 from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.pass_forecast import PassForecast
@@ -181,7 +182,7 @@ class Conditions:
         returns = []
         for node in outages.schedules:
             idle = self._loads.idle_beacon(node)
-            if idle and idle.slots and work.kind in idle.kinds and not refusal_of(node):
+            if idle and offers_kind(idle, work.kind) and not refusal_of(node):
                 at = self._now
                 for begin, finish in outages.blocked_starts(node, 0):
                     at = finish if begin <= at < finish else at

@@ -15,6 +15,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.placement.constraints import PlacementConstraints, operator_of
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.succession import is_drained
 from protocols import abilities
 from protocols.types import Instant, NodeId
@@ -80,7 +81,7 @@ class Pairs:
         voters = {job.shards[i].holder for i in job.copies[job.shard_of(number)]}
         for node in nodes:
             idle = self._directory.members[node].presence.idle
-            has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
+            has_slots = idle is None or offers_kind(idle, work.kind)
             may_work = has_slots or is_drained(self._router, node)
             if may_work and node not in voters and not reason_against(node):
                 yield node

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.states import ShardRow
+from meshd.scheduler.placement.eligibility import FailedNodes
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
@@ -62,8 +63,8 @@ class SplitState:
     latest: dict[int, ChildJob] = field(default_factory=dict)
     """The latest child of each shard, which `meshd job explain` shows."""
     children: dict[JobId, ChildJob] = field(default_factory=dict)
-    excluded: dict[NodeId, Instant] = field(default_factory=dict)
-    """The hosts that have lost or returned a child, each with the time until which it gets none."""
+    excluded: FailedNodes = field(default_factory=FailedNodes)
+    """The hosts that have lost or returned a child, and get no other for a time."""
     stored: dict[int, ShardRow] = field(default_factory=dict)
     """The delivered rows of the results that the sink has stored since the last commit."""
     commit_at: Instant = 0

@@ -226,7 +226,7 @@ class Splitter:
     def _recruit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
         """Start children on this node and in sampled zones, until the job has enough."""
         split.recruit_at = now + self._pace.stretch(COMMIT_NS)
-        split.excluded = {host: until for host, until in split.excluded.items() if until > now}
+        split.excluded.expire(now)
         room = (1 if job.staged else split.width) - len(split.children)
         if room <= 0:
             return []
@@ -324,7 +324,7 @@ class Splitter:
             return [*effects, *self._start(job, split, child.host, child.size, now)]
         for shard in undone:
             job.requeue(shard, is_replaced=code == "lease-expired")
-        split.excluded[child.host] = now + self._pace.stretch(EXCLUSION_NS)
+        split.excluded.add(child.host, now + self._pace.stretch(EXCLUSION_NS))
         if code == "shard-too-large":
             job.fail(code)
         if code == "no-candidates":
