@@ -173,6 +173,9 @@ COPY_RETRIES = Ability(V8)
 Any other node remembers their refusals for as long as it holds the run, so the shard runs again.
 """
 
+TURN_ANSWERS = Ability(V8, is_assumed=True)
+"""The node gives the turns of a service `$MESHD_ANSWERS`, and reports what they write there."""
+
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""
 

@@ -71,6 +71,15 @@ SUPERSEDED = "attempt-superseded"
 RESULTS_LOST = "results-lost"
 """The code with which a sink reports that it lacks results that it had confirmed."""
 
+ANSWERS_VARIABLE = "MESHD_ANSWERS"
+"""The environment variable with the path at which a turn of a service may write its answers."""
+
+ANSWERS_BYTES_MAX = 16_384
+"""Maximum size of the file with the answers of one turn of a service."""
+
+TURN_STDERR_MAX = 2_048
+"""Maximum number of characters that are reported from the end of a turn's standard error."""
+
 
 class Probe(LastFieldOptional, frozen=True, tag="probe"):
     """A coordinator's query of when a node could start some work, which is answered with `Bid`.
@@ -199,7 +208,7 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     The node holds the shard under a lease, which expires if no renewal arrives for `lease_ns`.
     """
 
-    optional_items = 4
+    optional_items = 5
 
     job: Job_
     shard: ShardIndex
@@ -248,6 +257,8 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     """The user whose share of the slots the shard counts against, or None for the node's owner."""
     sources: Sources | None = None
     passed: Passed | None = None
+    is_turn: bool | None = None
+    """True if the shard is a turn of a service, which may write answers; otherwise None."""
 
 
 class InputsReady(LastFieldOptional, frozen=True, tag="feed"):
@@ -335,10 +346,25 @@ class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
     guardians: Members
 
 
+class TurnOutput(msgspec.Struct, frozen=True, array_like=True):
+    """The answers and the standard error of one run of a service's turn."""
+
+    answers: Annotated[bytes, Meta(max_length=ANSWERS_BYTES_MAX)] | None = None
+    """The content of the answers file, or None if the run has written none or has failed."""
+    stderr: Annotated[str, Meta(max_length=TURN_STDERR_MAX)] = ""
+    """The end of the program's standard error."""
+
+
+def stderr_end(text: str) -> str:
+    """Return the end of a text that fits in `TurnOutput.stderr`, with a mark if it is cut."""
+    mark = "[...]"
+    return text if len(text) <= TURN_STDERR_MAX else mark + text[len(mark) - TURN_STDERR_MAX :]
+
+
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
-    optional_items = 4
+    optional_items = 5
 
     job: Job_
     shard: ShardIndex
@@ -363,6 +389,8 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """The transfers that brought the shard's blobs to the holder, or None if there were none."""
     out_files_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)] | None = None
     """The size of the archive in `out_files`, or None if there is none or it is unknown."""
+    turn: TurnOutput | None = None
+    """The answers and the standard error of a turn, or None unless the offer had `is_turn`."""
 
 
 class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):

@@ -107,6 +107,8 @@ class RunShard:
     """
     cores: int | UnsetType = UNSET
     """Number of slots that the shard occupies, or UNSET for one."""
+    is_turn: bool | UnsetType = UNSET
+    """True if the shard is a turn of a service, which may write answers; otherwise UNSET."""
 
     @property
     def options(self) -> RunOptions:

@@ -9,6 +9,7 @@ from msgspec import UNSET, UnsetType
 
 from meshd.core.roster import Roster
 from protocols.files import OutputFile
+from protocols.job import TurnOutput
 from protocols.record import Record
 from protocols.sketch import Sketch
 from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, PacketId
@@ -386,6 +387,8 @@ class ShardFinished:
     """The stored files that `output` lists, or UNSET if the run is not to publish any."""
     out_files_bytes: int | UnsetType = UNSET
     """The size of the archive in `out_files`, or UNSET if there is none."""
+    turn: TurnOutput | UnsetType = UNSET
+    """The answers and the standard error of a service's turn, or UNSET for any other shard."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import shared_scratch_folder
 from protocols.bounds import STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
+from protocols.job import TurnOutput, stderr_end
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Cid
 from sim.engine.program_shards import ProgramOrder, ProgramResult
@@ -177,8 +178,11 @@ class _PoolThread:
         self._release(*order.blobs, *blobs)
         scratch = str(self._pool.folder)
         finished = replace(finished, message=normalised(finished.message, scratch), wall_ns=0)
+        if turn := finished.turn:
+            stderr = stderr_end(normalised(turn.stderr, scratch))
+            finished = replace(finished, turn=TurnOutput(turn.answers, stderr))
         if finished.code == "wall-limit":
-            finished = _hung(order.shard, shard)
+            finished = replace(_hung(order.shard, shard), turn=finished.turn)
         return ProgramResult(finished, _normalised_logs(logs, scratch), blobs)
 
     def _store(self, blobs: Mapping[Cid, Content]) -> None:
@@ -245,7 +249,7 @@ def normalised(text: str, scratch: str) -> str:
     """Return a log or a message without the path `scratch` and without Python's addresses."""
     text = text.replace(scratch, SCRATCH)
     for start in range(1, len(scratch)):  # The tail of a stream may begin inside the path.
-        for before in (": ", "\n"):
+        for before in (": ", "\n", "]"):
             cut = f"{before}{scratch[start:]}/0/{RUN_FOLDER}"
             text = text.replace(cut, f"{before}{SCRATCH}/0/{RUN_FOLDER}")
     return _ADDRESS.sub("0", text)

@@ -15,8 +15,8 @@ from meshd.core import Event, RunShard, ShardCheckpointed, ShardLogged
 from meshd.daemon.api.schema.jobs import ExplainRequest
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.config import Config
+from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
 from meshd.host.workers.child.run_folder import RunFolder
-from meshd.host.workers.pool import CheckpointWatcher
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND

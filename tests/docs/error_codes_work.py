@@ -257,6 +257,11 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "that is smaller than that.",
             "Raise the limit, or remove temporary files sooner.",
         ),
+        "bad-answers": (
+            "The file `$MESHD_ANSWERS` of a service's turn has a wrong number of lines, is too "
+            "large, is not UTF-8, or is not a regular file. The turn is discarded.",
+            "Write one short line of text for each request, or do not create the file.",
+        ),
         "out-files-limit": (
             "The files that the shard left in `out/` are too large, too many or unreadable.",
             "Use smaller shards, or keep temporary files outside `out/`.",

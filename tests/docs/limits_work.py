@@ -92,6 +92,8 @@ JOBS = (
     Limit("rows in one answer to a restored node", "protocols:PAGE_ROWS_MAX"),
     Limit("nodes that a restored node polls about one job", "meshd.scheduler.jobs:SOURCES_MAX"),
     Limit("nodes that are polled about a job's predecessor", "meshd.scheduler.jobs:POLLED_MAX"),
+    Limit("answers of a service's turn", "protocols:ANSWERS_BYTES_MAX", "bytes", "bad-answers"),
+    Limit("characters kept of a turn's standard error", "protocols:TURN_STDERR_MAX"),
     Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
     Limit(
         "fetched blobs whose traffic a node remembers until a job is charged for it",

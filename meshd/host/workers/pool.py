@@ -12,6 +12,7 @@ codes:
 "blob-damaged", "environment-failed", "bad-image", "image-too-large", "executor-full" or "crashed".
 If the output cannot be stored, the code is "store-full", "store-failed" or "blob-too-large".
 If the files of earlier stages do not fit on the disk, it is "disk-full".
+If a turn of a service leaves an invalid answers file, it is "bad-answers".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.
@@ -31,13 +32,14 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
-from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
+from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.processes import usable_cores
 from meshd.host.workers.batches import QueuedBehind, RunBatches
+from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
 from meshd.host.workers.child.limits import out_of_memory
-from meshd.host.workers.child.run_folder import RunFolder, text_end
+from meshd.host.workers.child.run_folder import text_end
 from meshd.host.workers.compiled_modules import CompiledModules
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
@@ -49,12 +51,12 @@ from meshd.host.workers.pipe import LISTENING, NOT_LOADED, UNLOADABLE, Assignmen
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.run_blobs import RunBlobs, program_of
-from meshd.host.workers.sandbox.beneath import open_beneath
 from meshd.host.workers.sandbox.peers import descends_from
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import jobs_folders, scratch_folder, shared_scratch_folder
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
+from protocols.job import TURN_STDERR_MAX, TurnOutput, stderr_end
 from protocols.jobspec import STOP_GRACE_S, has_grace_period
 from protocols.types import SECOND, Cid, Duration
 
@@ -82,6 +84,12 @@ STDERR_BYTES_MAX = 65_536
 
 COMPILED_FOLDER = "compiled"
 """Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
+
+TURN_GRACE_S = 0.5
+"""Time between the stop signal of a timed-out turn and SIGKILL, during which other callers wait."""
+
+_COPY_BYTES = 1 << 20
+"""Size of the chunks in which the archive of a program's files is copied."""
 
 _END_BYTES = 4_000
 """Number of bytes at the end of each of an unfinished program's streams that go to its log."""
@@ -190,7 +198,10 @@ class ShardWorkers:
         self.post(event)  # looked up on each call, because `close` replaces it
 
     def _finish(self, finished: ShardFinished) -> None:
-        del self._runs[finished.run]
+        run = self._runs.pop(finished.run)
+        if run.shard.is_turn:
+            answers = finished.turn.answers if finished.turn else None
+            finished = replace(finished, turn=TurnOutput(answers, run.turn_stderr))
         self.post(finished)
 
 
@@ -394,6 +405,8 @@ class _Run:
     """The number of bytes of the program's live stdout that have been posted."""
     worker: WorkerProcess | None = None
     """The worker that runs the program, until the ends of its streams are posted."""
+    turn_stderr: str = ""
+    """The end of the stderr of a service's turn, once its program has ended."""
 
     def tail(self) -> str:
         """Post the program's new log output, and return the ends of what remains unposted."""
@@ -576,6 +589,8 @@ class _Run:
                 self._post_logs(worker)
                 if finished.code != "ok":
                     self._post_ends(worker)
+                else:
+                    self._keep_turn_stderr(worker)
                 return finished
 
     async def _end_program(self, worker: WorkerProcess) -> None:
@@ -584,7 +599,8 @@ class _Run:
         The worker's reply is ignored, so a program that then exits with 0 has not succeeded.
         """
         if has_grace_period(self.shard.kind, self.shard.options):
-            with trio.move_on_after(STOP_GRACE_S):
+            is_awaited = self.shard.is_turn and not self.stopped
+            with trio.move_on_after(TURN_GRACE_S if is_awaited else STOP_GRACE_S):
                 await worker.stop_command()
         self._post_logs(worker)
         self._post_ends(worker)
@@ -621,8 +637,14 @@ class _Run:
     def _post_ends(self, worker: WorkerProcess) -> None:
         """Post the ends of the streams of a program that has failed or was stopped."""
         self.worker = None
+        self._keep_turn_stderr(worker)
         for text in self._ends(worker):
             self._log(text)
+
+    def _keep_turn_stderr(self, worker: WorkerProcess) -> None:
+        if self.shard.is_turn:
+            data = worker.stderr_end(0, 4 * (TURN_STDERR_MAX + 1))  # A character has up to 4 bytes.
+            self.turn_stderr = stderr_end(data.decode("utf-8", "replace"))
 
     def _ends(self, worker: WorkerProcess) -> list[str]:
         """Return the ends of the program's stderr and stdout, as far as they are not posted."""
@@ -713,79 +735,3 @@ def _move_by_copy(source: Path, target: Path) -> None:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             raise OSError("their archive is not a regular file")
         shutil.copyfileobj(file, copy, _COPY_BYTES)
-
-
-CHECKPOINT_PAUSE_MIN_S = 0.5
-"""Minimum interval between copies of a program's checkpoint, whatever its job requests."""
-
-_COPY_BYTES = 1 << 20
-"""Size of the chunks in which a checkpoint is copied."""
-
-
-class CheckpointWatcher:
-    """Copies a running program's checkpoints to the blob store, at most once per job interval.
-
-    A program saves a checkpoint by writing a temporary file and renaming it to `out/state`. A later
-    run of the shard receives the newest checkpoint as `in/state`. The program controls the file, so
-    symlinks are not followed and the size is limited to the shard's output limit.
-    """
-
-    def __init__(self, shard: RunShard, blobs: BlobStore, post: Post, begun: float) -> None:
-        self._shard = shard
-        self._blobs = blobs
-        self._post = post
-        self._pause_s = max(CHECKPOINT_PAUSE_MIN_S, shard.checkpoint_ns / SECOND)
-        self._due = begun + self._pause_s
-        self._last: tuple[int, int, int] | None = None
-        """The inode, modification time and size of the last checkpoint copied, or None."""
-
-    async def poll(self, folder: RunFolder, now: float) -> None:
-        """Store the checkpoint in `folder` and post `ShardCheckpointed`, if it is new and due.
-
-        A failure to store it is written to the shard's log, and the run continues.
-        """
-        if not self._shard.checkpoint_ns or now < self._due:
-            return
-        self._due = now + self._pause_s
-        target = self._blobs.fresh_path()
-        try:
-            if not await trio.to_thread.run_sync(self._copy, folder, target):
-                return
-            cid, size, checksums = await trio.to_thread.run_sync(hash_file, target)
-            self._blobs.adopt(target, cid, size, checksums)
-        except (OSError, MeshError) as error:
-            if not isinstance(error, MeshError) or error.code != "output-limit":
-                self._last = None  # The next poll tries the same checkpoint again.
-            text = f"[its checkpoint could not be saved: {error}]\n"
-            self._post(ShardLogged(self._shard.run, text))
-        else:
-            self._post(ShardCheckpointed(self._shard.run, Cid(cid)))
-        finally:
-            with contextlib.suppress(OSError):
-                target.unlink()
-
-    def _copy(self, folder: RunFolder, target: Path) -> bool:
-        """Copy the checkpoint to `target` if it has changed, and return whether it was copied.
-
-        Raises:
-            MeshError: "output-limit" if the checkpoint is larger than the shard's output limit.
-        """
-        try:
-            file = open_beneath(folder.folder.parent, folder.state)
-        except FileNotFoundError:  # the program has saved nothing yet
-            return False
-        with file:
-            status = os.fstat(file.fileno())
-            version = (status.st_ino, status.st_mtime_ns, status.st_size)
-            if version == self._last:
-                return False
-            self._last = version
-            left = self._shard.output_bytes_max
-            with target.open("wb") as copy:
-                while data := file.read(_COPY_BYTES):
-                    left -= len(data)
-                    if left < 0:
-                        message = f"it exceeds the limit of {self._shard.output_bytes_max} bytes"
-                        raise MeshError("output-limit", message)
-                    copy.write(data)
-        return True

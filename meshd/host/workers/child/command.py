@@ -21,6 +21,7 @@ from meshd.base.telemetry import telemetry_environment
 from meshd.core import RunShard
 from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.child import limits
+from meshd.host.workers.child.answers import answers_environment
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.process_tree import ProcessTree, parents_first, resident_bytes
@@ -330,6 +331,8 @@ def _spawn(
     if not shard.options.piped:  # Python would hold back its prints, and lose them to a kill.
         environment["PYTHONUNBUFFERED"] = "1"
     environment |= limits.cores_environment(shard) | shard.options.env
+    work = folder if image is None else Path("/", os.fsdecode(image.working_dir))
+    environment |= answers_environment(shard, work)
     if image is None:
         program = _program(shard, folder, environment["PATH"])
     else:

@@ -26,6 +26,7 @@ from msgspec import UNSET
 from meshd.base.distribution import has_runtime
 from meshd.core import RunShard, ShardFinished
 from meshd.host.workers.child import command, limits
+from meshd.host.workers.child.answers import take_answers
 from meshd.host.workers.child.out_files import (
     names_in_work,
     pack_out_files,
@@ -50,6 +51,7 @@ from meshd.host.workers.pipe import (
 from meshd.host.workers.sandbox.opened import DaemonFiles
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
+from protocols.job import TurnOutput
 from protocols.jobspec import CPU
 
 if TYPE_CHECKING:
@@ -175,12 +177,11 @@ class Worker:
         output = Path(assignment.output)
         blobs = ShardBlobs(assignment.files, shard.options.parts, self._files)
         begun = time.perf_counter_ns()
-        finished = ShardFinished(shard.run, "ok")
         try:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
-            elif self._run_program(assignment, blobs, output):
-                finished = replace(finished, urgent=True)
+            else:
+                finished = self._run_program(assignment, blobs, output)
             size = output.stat().st_size
             data = None
             if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
@@ -226,12 +227,10 @@ class Worker:
         used = UNSET if wanted == CPU else outputs.accelerator
         return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
 
-    def _run_program(self, assignment: Assignment, blobs: ShardBlobs, output: Path) -> bool:
-        """Run a command or a WebAssembly module in the run folder, and collect what it wrote.
-
-        Returns:
-            Whether the program has marked its result as urgent.
-        """
+    def _run_program(
+        self, assignment: Assignment, blobs: ShardBlobs, output: Path
+    ) -> ShardFinished:
+        """Run a command or a WebAssembly module in the run folder, and collect what it wrote."""
         shard = assignment.shard
         folder = self._run_folder
         is_command = shard.kind == "command"
@@ -254,14 +253,15 @@ class Worker:
                 report_unpassed_files(folder, obstacle)
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.out_archive.unlink(missing_ok=True)
+        turn = TurnOutput(take_answers(folder)) if shard.is_turn else UNSET
         if not is_command and not any(folder.out.iterdir()):  # A module can write nowhere else.
-            return False
+            return ShardFinished(shard.run, "ok", turn=turn)
         folder.collect(output)
         is_urgent = folder.take_urgent_mark()
         pack_out_files(folder)
         if is_command:
             report_stray_files(folder, prepared)
-        return is_urgent
+        return ShardFinished(shard.run, "ok", urgent=is_urgent or UNSET, turn=turn)
 
     def _load_module(
         self, shard: RunShard, blobs: ShardBlobs, compiled: str | None

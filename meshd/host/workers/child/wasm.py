@@ -26,6 +26,7 @@ from wasmtime.component import Component
 
 from meshd.core import RunShard
 from meshd.host.workers.child import limits
+from meshd.host.workers.child.answers import answers_environment
 from meshd.host.workers.child.model_cache import ModelCache
 from meshd.host.workers.child.run_folder import PASSED_FOLDER, RunFolder
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch
@@ -37,6 +38,9 @@ _T = TypeVar("_T")
 
 PROGRAM = "main.wasm"
 """The program name that a WebAssembly module sees as `argv[0]`."""
+
+_ROOT = Path("/")
+"""The path at which a module sees the folders of its working directory."""
 
 _INSTANCES_MAX = 1
 """Maximum number of instances for a WASI preview 1 module, which never creates others."""
@@ -396,7 +400,8 @@ def _wasi(shard: RunShard, folder: RunFolder, target: Path) -> WasiConfig:
         wasi.preopen_dir(str(folder.work / "files"), ".", fs_mutable=False)
     if shard.passed_files and (folder.work / PASSED_FOLDER).is_dir():
         wasi.preopen_dir(f"{folder.work}/{PASSED_FOLDER}", f"/{PASSED_FOLDER}", fs_mutable=False)
-    wasi.env = list((limits.cores_environment(shard) | shard.options.env).items())
+    environment = limits.cores_environment(shard) | shard.options.env
+    wasi.env = list((environment | answers_environment(shard, _ROOT)).items())
     return wasi
 
 

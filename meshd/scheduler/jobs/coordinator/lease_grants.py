@@ -46,6 +46,7 @@ from meshd.scheduler.placement.constraints import (
     advertised_by,
     regions_of,
 )
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -259,6 +260,7 @@ class LeaseGrants:
             expected_ns=lot.work_ns,
             options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
             sources=holders.sources_for(self._context, lot, node, now),
+            is_turn=job.name in self._store.service_turns or None,
         )
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
@@ -306,7 +308,7 @@ class LeaseGrants:
         voters = {job.shards[i].holder for i in job.copies[job.shard_of(shard)] if i != shard}
         for node, member in directory.members.items():
             idle = member.presence.idle
-            has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
+            has_slots = idle is None or offers_kind(idle, work.kind)
             is_usable = has_slots and node not in voters and not directory.is_gone(node)
             is_able = is_usable and is_wanted(node) and not reason_against(node)
             if is_able and (self._loads.gaps.arrival(node, now) or now) < job.deadline:

@@ -128,6 +128,9 @@ class Leases:
             return []
         if isinstance(message, ResultUnavailable):
             return self.setbacks.on_unavailable(job, number, message.code, now)
+        if row.turn is not None and message.output != row.output:
+            # The sink has the state of a run before a restart, which these answers do not describe.
+            return self.grants.reclaim(job, number, "already-settled", now)
         return self.deliveries.deliver(job, job.shard_of(number), row.delivered(message), now)
 
     # --- results --------------------------------------------------------------------------------
@@ -143,6 +146,9 @@ class Leases:
             return []
         if finished.traffic is not None:
             row = replace(row, traffic=total_traffic((row.traffic, finished.traffic)))
+            job.put(number, row)
+        if job.name in self._store.service_turns:
+            row = replace(row, turn=finished.turn)
             job.put(number, row)
         if finished.code != "ok" or finished.output is None:
             return self.setbacks.on_failed(

@@ -254,6 +254,7 @@ class HeldShard:
             scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
             passed_files=passed or UNSET,
             cores=offer.limits.slots if offer.limits.slots > 1 else UNSET,
+            is_turn=offer.is_turn or UNSET,
         )
 
 

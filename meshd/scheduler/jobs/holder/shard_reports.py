@@ -122,6 +122,7 @@ class ShardReports:
             out_files_bytes=event.out_files_bytes or None,
             urgent=event.urgent or None,
             traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]),
+            turn=event.turn or None,
         )
         # Delay the report only if no shard needs this output and the leader supports batches.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
