@@ -47,7 +47,8 @@ def test_answers_from_another_node_survive_a_restart(monkeypatch, answers, lines
     world = begin_turn(monkeypatch, lambda *run: succeeded(*run, turn=TurnOutput(answers, "note")))
     world.run_for(2 * SECOND)
     world.kill("a")
-    world.restart("a")
+    world.start("a")
+    world.run_for(1)
     assert last_run(store(world), "t") == TurnRun(lines, "note")
 
 
@@ -73,9 +74,10 @@ def test_the_answers_of_a_second_run_never_complete_the_state_of_the_first(monke
         crash.setattr(world.node("a").scheduler.coordinator.deliveries, "deliver", lambda *_: [])
         world.run_for(2 * SECOND)
     world.kill("b")
-    world.restart("b")
+    world.start("b")
     world.kill("a")
-    world.restart("a")
+    world.start("a")
+    world.run_for(1)
     store(world).service_turns.add("t")
     world.run_for(15 * SECOND)
     assert next(states) != b"1" and world.job("t").row.status is JobStatus.RUNNING
