@@ -164,6 +164,9 @@ RUN_QUERIES = Ability(V7, is_assumed=True)
 GUARDED_SERVICES = Ability(V7)
 """The node can be a guardian of a service."""
 
+SEALED_IDS = Ability(V8)
+"""The node can guard a service that has sealed ids, answers or an updated program."""
+
 CHILD_RECEIPTS = Ability(V7)
 """The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
 

@@ -169,7 +169,11 @@ JOBS = (
         "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
     ),
     Limit(
-        "request ids that a service with guardians remembers",
+        "request ids that a service with guardians remembers, at least",
+        "meshd.scheduler.jobs:SEALED_IDS_MIN",
+    ),
+    Limit(
+        "recent requests with an id, and as many without one, whose answers it remembers",
         "meshd.scheduler.jobs:REQUEST_IDS_MAX",
     ),
     Limit(

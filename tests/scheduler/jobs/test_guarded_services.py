@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from msgspec import msgpack
 
 import protocols
 from meshd.core import OwnerKind, PayloadArrived
@@ -18,16 +17,11 @@ from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.guarded.record import (
     GROUP_ROW,
     POINTER_ROW,
-    REQUEST_IDS_MAX,
-    ServiceState,
-    TurnResult,
-    read_state,
     row_key,
 )
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.replication.reconfiguration import best_members
 from meshd.scheduler.replication.register import REGISTER_KEY
-from protocols.bounds import ROW_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.features import V7
 from protocols.guard import AppendRows, NodeHeartbeat, Row
@@ -50,15 +44,6 @@ def ring_world():
     world.start()
     world.run_for(2 * SECOND)
     return world
-
-
-def test_a_full_table_of_requests_fits_a_row_and_says_what_it_has_forgotten():
-    state = ServiceState()
-    for number in range(1, REQUEST_IDS_MAX + 3):
-        state = state.after(TurnResult(number, "b" * 59), [(f"id-{number}", "pay")])
-    assert len(msgpack.encode(state)) < ROW_BYTES_MAX and read_state(msgpack.encode(state)) == state
-    assert (state.outcome("id-2"), state.forgotten_turn) == (None, 2)
-    assert state.outcome("id-3").is_for("pay") and not state.outcome("id-3").is_for("refund")
 
 
 def test_a_group_keeps_a_retiring_member_rather_than_shrink_below_its_minimum():

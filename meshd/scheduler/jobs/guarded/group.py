@@ -4,22 +4,29 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import partial
 
 from msgspec import msgpack
 
 from meshd.core import BlobWanted, Effect, OwnerKind, Persist
+from meshd.scheduler.jobs.guarded.outcomes import (
+    WITH_ID,
+    WITHOUT_ID,
+    OutcomeIndex,
+    RequestOutcome,
+    digest_of,
+)
 from meshd.scheduler.jobs.guarded.record import (
     DEFINITION_KEY,
     POINTER_ROW,
+    UPDATE_KEY,
     GroupPointer,
-    RequestOutcome,
     ServiceDefinition,
     ServiceState,
     TurnResult,
     read_definition,
     read_reason,
-    read_state,
+    state_in,
 )
 from meshd.scheduler.jobs.timing import FETCH_NS, earliest
 from meshd.scheduler.replication.copy_progress import CopyProgress
@@ -31,9 +38,6 @@ from protocols.types import Cid, Instant, JobId, NodeId
 
 GUARDIANS_MIN = 3
 """Number of members below which the group of a service never shrinks."""
-
-ANSWERS_KEPT = 8
-"""Number of the latest states with answers that a guardian keeps, for repeated requests."""
 
 STATES_KEPT = 4
 """Number of its latest states that a leader keeps, so that a slow follower can finish a fetch."""
@@ -63,6 +67,8 @@ class ServiceGroup:
     """Time until which this node avoids the leadership, because it had no room for a state."""
     reported: tuple[object, ...] = ()
     """The facts about the group as they were when its last change was reported."""
+    _with_id: OutcomeIndex = field(default_factory=partial(OutcomeIndex, WITH_ID))
+    _without_id: OutcomeIndex = field(default_factory=partial(OutcomeIndex, WITHOUT_ID))
 
     @property
     def id(self) -> JobId:
@@ -71,6 +77,7 @@ class ServiceGroup:
 
     @property
     def definition(self) -> ServiceDefinition:
+        """The newest definition that this node knows to be committed."""
         assert self.pointer is not None
         return self.pointer.definition
 
@@ -146,7 +153,7 @@ class ServiceGroup:
     @property
     def newest(self) -> ServiceState:
         """The newest value of the register that is stored or proposed. It may never commit."""
-        return _state_in(self.raft.pending_rows.get(REGISTER_KEY))
+        return state_in(self.raft.pending_rows.get(REGISTER_KEY))
 
     @property
     def is_committing(self) -> bool:
@@ -154,13 +161,12 @@ class ServiceGroup:
         return self.raft.pending_rows.get(REGISTER_KEY) != self.raft.register.committed
 
     @property
-    def forgotten_turn(self) -> int:
-        """The turn of the newest request whose id may have been evicted, or -1 if there is none."""
-        return self.newest.forgotten_turn
-
-    def outcome(self, request: str) -> RequestOutcome | None:
-        """Return the outcome of the request with an id, if it is known here to be committed."""
-        return _state_in(self.raft.register.committed).outcome(request)
+    def newest_definition(self) -> ServiceDefinition:
+        """The definition that belongs to `newest`."""
+        if self.newest.version == self.definition.version:
+            return self.definition
+        rows = self.raft.pending_rows
+        return read_definition(rows.get(UPDATE_KEY, rows[DEFINITION_KEY]))
 
     def read_rows(self) -> list[Effect]:
         """Bring `committed` and `pointer` up to date, and return the write of a changed pointer."""
@@ -170,9 +176,15 @@ class ServiceGroup:
         known = self.newest.prior if self.is_committing else self.newest.latest
         if known.turn >= self.committed.turn:
             self.committed = known
-        if self.pointer is not None and self.pointer.guardians == raft.hard_state.members:
+        pointer = self.pointer
+        definition = pointer.definition if pointer else read_definition(raft.rows[DEFINITION_KEY])
+        version = state_in(raft.register.committed).version
+        if raft.register.committed and version != definition.version:
+            stored = read_definition(raft.rows.get(UPDATE_KEY, raft.rows[DEFINITION_KEY]))
+            definition = stored if stored.version == version else definition
+        is_current = pointer and pointer.guardians == raft.hard_state.members
+        if is_current and definition is self.definition:
             return []
-        definition = read_definition(raft.rows[DEFINITION_KEY])
         return self.point_to(GroupPointer(definition, raft.hard_state.members, self.committed))
 
     def point_to(self, pointer: GroupPointer) -> list[Effect]:
@@ -181,26 +193,70 @@ class ServiceGroup:
         self.committed = pointer.last
         return [Persist(POINTER_ROW.prefix + self.id, msgpack.encode(self.pointer))]
 
+    # --- outcomes -------------------------------------------------------------------------------
+
+    @property
+    def ids(self) -> tuple[int, Instant | None]:
+        """The number of callers' ids that are stored, and the time of the oldest if it is known."""
+        newest = self.newest
+        if inline := [each for each in newest.outcomes or () if each.has_id]:
+            return len(inline), inline[0].at or None
+        count = newest.with_id.count
+        oldest_at = WITH_ID.oldest_at(self.raft.pending_rows, count)
+        return count - WITH_ID.first(count), oldest_at or None
+
+    @property
+    def forgotten_turn(self) -> int:
+        """The turn of the newest request whose id may have been evicted, or -1 if there is none."""
+        return self.forgotten_turn_of(False)
+
+    def forgotten_turn_of(self, has_id: bool) -> int:
+        """Return the turn of the newest request with or without an id that was evicted, or -1."""
+        newest = self.newest
+        without_id = -1 if has_id else newest.without_id.forgotten_turn
+        return max(newest.forgotten_turn, newest.with_id.forgotten_turn, without_id)
+
+    def outcome(self, request: str) -> RequestOutcome | None:
+        """Return the outcome of the request with an id, if it is known here to be committed."""
+        return self.outcome_in(state_in(self.raft.register.committed), request)
+
+    def outcome_in(self, state: ServiceState, request: str) -> RequestOutcome | None:
+        """Return a request's outcome as of `newest` or an earlier value, or None if it has none."""
+        digest = digest_of(request)
+        if state.outcomes is not None:
+            return next((each for each in state.outcomes if each.id_digest == digest), None)
+        raft = self.raft
+        rows = raft.pending_rows
+        newest = self.newest
+        history = (raft.hard_state.term, raft.hard_state.held.term, raft.is_leader)
+        for window, index, count, known in (
+            (WITH_ID, self._with_id, newest.with_id.count, state.with_id.count),
+            (WITHOUT_ID, self._without_id, newest.without_id.count, state.without_id.count),
+        ):
+            number = index.find(digest, rows, count, history)
+            if number is not None and number < known:
+                return window.read(rows, count, number)
+        return None
+
     # --- blobs ----------------------------------------------------------------------------------
 
     @property
     def missing_blobs(self) -> list[Cid]:
         """The blobs that this node lacks, and would need for the next turn."""
-        needed = (*self.definition.spec.cids, self.newest.blob) if self.is_active else ()
+        needed = (*self.newest_definition.spec.cids, self.newest.blob) if self.is_active else ()
         return [cid for cid in needed if cid and cid not in self.raft.register.stored_blobs]
 
     @property
     def held_blobs(self) -> list[Cid]:
         """The blobs that this node keeps or fetches for the service."""
         register = self.raft.register
-        cids = [register.deferred.blob] if register.deferred else []
+        cids = list(register.deferred.blobs) if register.deferred else []
         if not self.is_guardian:
             return cids
         newest = self.newest
-        answers = dict.fromkeys(each.state for each in newest.outcomes if each.state)
-        kept = [newest.blob, self.committed.state, *list(answers)[-ANSWERS_KEPT:]]
+        kept = [newest.blob, self.committed.state, *newest.answer_states()]
         if self.is_active:
-            kept += self.definition.spec.cids
+            kept += (*self.definition.spec.cids, *self.newest_definition.spec.cids)
             kept += self.proposed_blobs if self.raft.is_leader else ()
         return [*cids, *self.missing_blobs, *(c for c in kept if c and c in register.stored_blobs)]
 
@@ -211,15 +267,10 @@ class ServiceGroup:
         is_due = sources and self.fetch_at is None
         wanted = dict.fromkeys(self.missing_blobs, sources[0]) if is_due else {}
         if deferred := raft.register.deferred:
-            wanted[deferred.blob] = deferred.source
+            wanted |= dict.fromkeys(raft.register.awaited, deferred.source)
         new = [(cid, node) for cid, node in wanted.items() if self.fetching.get(cid) != node]
         self.fetching = wanted
         kind = OwnerKind.GUARDED_SERVICE
         return [
             BlobWanted(cid, node, FETCH_NS, fallbacks=raft.others, owner=kind) for cid, node in new
         ]
-
-
-@lru_cache(128)
-def _state_in(value: bytes | None) -> ServiceState:
-    return ServiceState() if value is None else read_state(value)

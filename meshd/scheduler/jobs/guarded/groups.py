@@ -6,7 +6,7 @@ The messages are those of jobs' guardians, on a port of their own. A group has n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 
 from msgspec import msgpack
@@ -22,7 +22,7 @@ from meshd.scheduler.jobs.guarded.record import (
     ServiceDefinition,
     ServiceState,
     TurnResult,
-    read_state,
+    blobs_in,
     row_faults,
     row_key,
     stored_records,
@@ -99,14 +99,16 @@ class ServiceGroups:
         }
         return effects + self._after(group, group.raft.bootstrap(rows, 0, now), now)
 
-    def propose(self, group: ServiceGroup, state: ServiceState, now: Instant) -> list[Effect]:
-        """Propose a service's next state, and push its blob to the followers if it is small."""
+    def propose(
+        self, group: ServiceGroup, state: ServiceState, rows: dict[str, bytes], now: Instant
+    ) -> list[Effect]:
+        """Propose a service's next state with further rows, and push its blob if that is small."""
         effects: list[Effect] = []
         if state.blob is not None and state.blob != state.prior.state:
             group.proposed_blobs.append(state.blob)
             followers = group.raft.followers.items()
             effects += [BlobPushed(state.blob, n) for n, each in followers if not each.unanswered]
-        output = group.raft.propose({REGISTER_KEY: msgpack.encode(state)}, now)
+        output = group.raft.propose({**rows, REGISTER_KEY: msgpack.encode(state)}, now)
         return effects + self._after(group, output, now)
 
     def end(self, group: ServiceGroup, reason: str, now: Instant) -> list[Effect]:
@@ -208,7 +210,7 @@ class ServiceGroups:
             trip_ns=replicator.routes.trip_ns,
             gaps=NO_GAPS,
             check=row_faults,
-            blobs_in=_blobs_in,
+            blobs_in=blobs_in,
             stored_blobs=self._context.pins,
             incarnation=replicator.memory.incarnation_for(name),
             founders=dict,  # Every guardian but the first begins as a learner.
@@ -232,7 +234,7 @@ class ServiceGroups:
         if group.is_stopped:
             group.quiet_at = group.quiet_at or now + raft.pace.stretch(LAPSE_NS)
         elif group.is_led_here:
-            find = partial(self.recruitment.candidates, group.definition, now=now)
+            find = partial(self.recruitment.candidates, group, now=now)
             group.membership.wanted = group.definition.guardians
             output = output.merge(group.membership.update(raft, find, now))
             effects += [*group.read_rows(), *self._search(group, now)]
@@ -286,9 +288,3 @@ class ServiceGroups:
         keys = [row_key(name, key) for key in (HEAD_KEY, *group.raft.rows)]
         deletions = [Persist(key, None) for key in (*keys, POINTER_ROW.prefix + name)]
         return [*deletions, *(self._on_step(group, now) if group.pointer else ())]
-
-
-def _blobs_in(rows: Mapping[str, bytes]) -> list[Cid]:
-    """Return the blobs that a guardian must have before it stores some valid rows."""
-    blob = read_state(rows[REGISTER_KEY]).blob if REGISTER_KEY in rows else None
-    return [blob] if blob else []

@@ -42,8 +42,12 @@ class Recruitment:
         """Return whether a service belongs in orbit, and a node is not there."""
         return definition.in_orbit and self._router.directory.satellite(node) is None
 
+    def is_old(self, node: NodeId) -> bool:
+        """Return whether a node is not known to read more than the inline format of a record."""
+        return node != self._me and not self._router.directory.supports(node, abilities.SEALED_IDS)
+
     def candidates(
-        self, definition: ServiceDefinition, taken: Collection[NodeId], now: Instant
+        self, group: ServiceGroup, taken: Collection[NodeId], now: Instant
     ) -> list[NodeId]:
         """Return the best nodes to invite, except for those in `taken`.
 
@@ -51,6 +55,7 @@ class Recruitment:
         each other instead of with it.
         """
         router = self._router
+        definition = group.definition
         until = now + AHEAD_MAX_NS
         if router.plan_end is not None:  # Beyond it, no node would seem to be in contact.
             until = max(now, min(until, router.plan_end - STEADY.limit_ns))
@@ -60,6 +65,7 @@ class Recruitment:
             node
             for node in choose_replicas(router, self._loads, self._me, taken, ends_at, now)
             if self.admits(definition, node) and not router.outages.is_retiring(node, now)
+            if group.newest.is_inline or not self.is_old(node)
         ]
         hub = able[0] if able and is_grounded else self._me
         steady = (n for n in able if n == hub or stays_in_contact(router, hub, n, until, now))
@@ -76,5 +82,7 @@ class Recruitment:
             return True
         is_retiring = self._router.outages.is_retiring(node, now)
         directory = self._router.directory
+        if node in directory.members and self.is_old(node) and not group.newest.is_inline:
+            return True  # It was rolled back, and may answer although it can store no state.
         is_known = node in directory.members or directory.site(node) is not None
         return is_retiring or (is_known and self.is_grounded(group.definition, node))

@@ -7,7 +7,7 @@ for that commit, so a deposed leader can waste one turn but change nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from msgspec import msgpack
@@ -33,9 +33,11 @@ from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
 from meshd.scheduler.jobs.guarded.groups import ServiceGroups
+from meshd.scheduler.jobs.guarded.outcomes import RequestOutcome, digest_of
 from meshd.scheduler.jobs.guarded.record import (
     GroupPointer,
     ServiceDefinition,
+    ServiceState,
     TurnResult,
     read_definition,
 )
@@ -66,6 +68,19 @@ class LedService(Service):
     group: ServiceGroup = field(kw_only=True)
     noted_turn: int = 0
     """The latest turn whose commit has been noted."""
+    anonymous: set[str] = field(default_factory=set)
+    """The ids of queued requests that were generated, because their callers chose none."""
+
+    def conclude(
+        self, request: tuple[str, str], state: ServiceState, now: Instant, code: str = ""
+    ) -> RequestOutcome:
+        """Return the outcome of a dequeued request, as (id, text), that made or failed a state."""
+        name, text = request
+        has_id = name not in self.anonymous
+        self.anonymous.discard(name)
+        digests = (digest_of(name), digest_of(text))
+        blob = None if code else state.blob
+        return RequestOutcome(*digests, state.latest.turn, blob, code, now, has_id=has_id)
 
 
 class GuardedServices(TurnDriver[LedService], DeadlineReporter):
@@ -104,6 +119,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Return a running service if this node leads it, and has committed in its term."""
         return self._led.get(group)
 
+    def old_guardians(self, group: ServiceGroup) -> list[NodeId]:
+        """Return the members and learners for whose sake a record keeps the inline format."""
+        others = group.raft.others if group.newest.is_inline else ()
+        return [node for node in others if self._groups.recruitment.is_old(node)]
+
     def next_deadline(self) -> Instant | None:
         looks = (service.look_at for service in self._led.values())
         return earliest(*looks, *(group.next_deadline() for group in self._groups.by_id.values()))
@@ -133,8 +153,13 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
                 "upgrade more daemons, or ask for fewer guardians",
             )
 
-    def ask(self, group: JobId, request: str, text: str, now: Instant) -> list[Effect]:
+    def ask(
+        self, group: JobId, request: str, text: str, now: Instant, *, has_id: bool = True
+    ) -> list[Effect]:
         """Queue a request for the next turn, unless its id is queued or has an outcome already.
+
+        Args:
+            has_id: Whether the caller chose the id. If not, it displaces no id that a caller chose.
 
         Raises:
             MeshError: "no-quorum", "not-running", "request-refused" if the queue is full or the
@@ -143,15 +168,10 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """
         service = self._leading(group, now)
         name = service.name
-        outcome = service.group.newest.outcome(request)
-        queued = dict(service.requests).get(request)
-        if queued == text or (outcome is not None and outcome.is_for(text)):
+        if has_id:
+            service.anonymous.discard(request)
+        if not _is_new(service, request, text):
             return []
-        if queued is not None or outcome is not None:
-            message = f"{name} has had another text with the id {request!r}; use a new id"
-            raise MeshError("request-exists", message)
-        if service.group.is_stopping or not service.group.is_formed:
-            raise MeshError("no-quorum", f"{name} is waiting for its guardians; try again")
         if len(service.requests) >= REQUESTS_MAX:
             raise MeshError("request-refused", f"{name} has too many requests already")
         try:
@@ -159,6 +179,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         except UNREADABLE as error:
             message = f"the text cannot be an argument of the program of {name}: {error}"
             raise MeshError("request-refused", message) from None
+        if not has_id:
+            service.anonymous.add(request)
         self.report_deadline()
         return self._queue(service, request, text, now)
 
@@ -331,8 +353,9 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     ) -> list[Effect]:
         row = service.row
         assert row.maker is not None
-        state = service.group.newest.after(TurnResult(row.turn, row.state, now, row.node), taken)
-        return [*self._groups.propose(service.group, state, now), JobForgotten(row.maker)]
+        state = service.group.newest.after(TurnResult(row.turn, row.state, now, row.node))
+        outcomes = [service.conclude(request, state, now) for request in taken]
+        return [*self._propose(service, state, outcomes, now), JobForgotten(row.maker)]
 
     def _blames_requests(self, service: LedService) -> bool:
         """Count only a failed run and not a lost node, because the failure of an id is final."""
@@ -344,9 +367,25 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         self, service: LedService, request: tuple[str, str], code: str, now: Instant
     ) -> list[Effect]:
         """Commit the failure, so that no delayed copy of the request takes effect after it."""
-        state = service.group.newest
-        failed = state.after(state.latest, [request], code or "request-refused")
-        return self._groups.propose(service.group, failed, now)
+        newest = service.group.newest
+        outcome = service.conclude(request, newest, now, code or "request-refused")
+        return self._propose(service, newest.after(newest.latest), [outcome], now)
+
+    def _propose(
+        self,
+        service: LedService,
+        state: ServiceState,
+        outcomes: Sequence[RequestOutcome],
+        now: Instant,
+    ) -> list[Effect]:
+        """Propose a state with new outcomes, in the best format that all guardians can read."""
+        group = service.group
+        rows: dict[str, bytes] = {}
+        if state.fits_inline(outcomes) or self.old_guardians(group):
+            state = state.with_inline(outcomes)
+        else:
+            state, rows = state.with_rows(group.raft.pending_rows, outcomes)
+        return self._groups.propose(group, state, rows, now)
 
     def _save(self, service: LedService) -> list[Effect]:
         """Store nothing, because a new term starts from the group's record alone."""
@@ -368,6 +407,26 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         }
         least = min(risks.values(), default=None)
         return {node: until for node, until in stays.items() if risks[node] == least}
+
+
+def _is_new(service: LedService, request: str, text: str) -> bool:
+    """Return whether a request is neither queued nor has an outcome, which may be uncommitted.
+
+    Raises:
+        MeshError: "request-exists" if its id has another text, or "no-quorum" if it is new but
+            the service cannot take it.
+    """
+    group = service.group
+    outcome = group.outcome_in(group.newest, request)
+    queued = dict(service.requests).get(request)
+    if queued == text or (outcome is not None and outcome.is_for(text)):
+        return False
+    if queued is not None or outcome is not None:
+        message = f"{service.name} has had another text with the id {request!r}; use a new id"
+        raise MeshError("request-exists", message)
+    if group.is_stopping or not group.is_formed:
+        raise MeshError("no-quorum", f"{service.name} is waiting for its guardians; try again")
+    return True
 
 
 def _notes(service: LedService) -> list[Effect]:
