@@ -193,6 +193,8 @@ class ReleaseBlob:
     """A notice to the blob store that this node no longer needs a blob, so it may be evicted."""
 
     cid: Cid
+    evicts: bool | UnsetType = UNSET
+    """True to delete a blob that was released earlier, unless it is in use again; else UNSET."""
 
 
 @dataclass(frozen=True, slots=True)

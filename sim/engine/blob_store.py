@@ -270,6 +270,10 @@ class MemoryBlobStore:
         else:
             self._delete(cid)
 
+    def evict(self, cid: Cid) -> None:
+        if not self.is_pinned(cid):
+            self._delete(cid)
+
     def flip(self, cid: Cid, bit: int, *, spares_copy: bool = False) -> bool:
         """Flip one bit of a stored blob, and return whether there was one to flip.
 

@@ -94,6 +94,8 @@ JOBS = (
     Limit("nodes that are polled about a job's predecessor", "meshd.scheduler.jobs:POLLED_MAX"),
     Limit("answers of a service's turn", "protocols:ANSWERS_BYTES_MAX", "bytes", "bad-answers"),
     Limit("characters kept of a turn's standard error", "protocols:TURN_STDERR_MAX"),
+    Limit("superseded states of a service in a node's cache", "meshd.network:STATES_CACHED_MAX"),
+    Limit("services whose superseded states a node caches", "meshd.network:CACHED_SERVICES_MAX"),
     Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
     Limit(
         "fetched blobs whose traffic a node remembers until a job is charged for it",

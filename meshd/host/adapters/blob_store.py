@@ -313,6 +313,12 @@ class BlobStore:
             if cid not in self.unreported:
                 self._release(cid)
 
+    def evict(self, cid: Cid) -> None:
+        """Delete a blob if it has been released, and nothing is reading it."""
+        with self._lock:
+            if self.has(cid) and not self.ledger.is_used(cid):
+                self._evict([cid])
+
     def _release(self, cid: Cid) -> None:
         with self._lock:
             self.open()

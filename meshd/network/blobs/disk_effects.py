@@ -87,6 +87,8 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
             return [_load(effect, store)]
         case CloseBlob(cid=cid, keep=keep):
             store.close(cid, keep=keep)
+        case ReleaseBlob(cid=cid, evicts=True):
+            store.evict(cid)
         case ReleaseBlob(cid=cid):
             store.release(cid)
         case FlushBlobs() if store.has_unflushed:

@@ -32,6 +32,7 @@ class Holds:
         changed: The blobs that have got their first owner or lost their last in this event.
         lost: The held blobs that were stored once, and have been damaged or have vanished.
         sources: For a kind, the function that returns the nodes with copies of an owner's blobs.
+        states: The name of the service of each held blob that is one of its states.
         serials: Unused numbers for the keys of owners that have no name.
     """
 
@@ -42,6 +43,7 @@ class Holds:
         self.changed: dict[Cid, None] = {}
         self.lost: set[Cid] = set()
         self.sources: dict[OwnerKind, Callable[[OwnerKey], Iterable[NodeId | None]]] = {}
+        self.states: dict[Cid, str] = {}
         self.serials = count()
 
     def __contains__(self, cid: object) -> bool:
@@ -86,6 +88,10 @@ class Holds:
     def release(self, kind: OwnerKind, key: OwnerKey) -> None:
         """End all holds of an owner, if it has any."""
         self.declare(kind, key, ())
+
+    def mark_states(self, service: str, cids: Iterable[Cid | None]) -> None:
+        """Mark held blobs as states of a service, of which only a few stay cached once released."""
+        self.states.update((cid, service) for cid in cids if cid and cid in self.owners)
 
     def review(self, cid: Cid) -> None:
         """Have a blob released without a grace period, unless it is held when the event ends."""

@@ -23,6 +23,12 @@ IDLE_NS = 600 * SECOND
 It starts when the blob is stored or the daemon restarts.
 """
 
+STATES_CACHED_MAX = 4
+"""Number of a service's released states that stay cached, for its next turn and late readers."""
+
+CACHED_SERVICES_MAX = 256
+"""Number of services whose released states stay cached. The least recently active goes first."""
+
 KEPT_ROW = RowKind("blob/", bytes, RowPolicy.DATA)
 """The stored rows that mark the blobs that a user has pinned."""
 
@@ -60,6 +66,8 @@ class PinSet:
         """The steady time at which each blob without an owner will be released, earliest first."""
         self._evictable: dict[Cid, None] = {}
         """The blobs that had been released before the start, until the first timer after it."""
+        self._cached_states: dict[str, list[Cid]] = {}
+        """The released states of each service. Both services and states are oldest first."""
         self._started_at: Instant = 0
         self._sizes: dict[Cid, int] = {}
         self.size_bytes = 0
@@ -152,10 +160,24 @@ class PinSet:
         """End the grace period of a blob whose owners have changed, and release it if unheld."""
         if cid in self.holds.owners:
             self._idle_until.pop(cid, None)
-        elif cid in self._pins or cid in self.holds.lost:
+            return []
+        effects = self._cache_state(cid) if cid in self.holds.states else []
+        if cid in self._pins or cid in self.holds.lost:
             self._forget(cid)
-            return [ReleaseBlob(cid)]
-        return []
+            return [ReleaseBlob(cid), *effects]
+        return effects
+
+    def _cache_state(self, cid: Cid) -> list[Effect]:
+        """Record the release of a service's state, and evict the states that it supersedes."""
+        cached = self._cached_states
+        service = self.holds.states.pop(cid)
+        states = [*(each for each in cached.pop(service, ()) if each != cid), cid]
+        cached[service] = states[-STATES_CACHED_MAX:]
+        stale = states[:-STATES_CACHED_MAX]
+        if len(cached) > CACHED_SERVICES_MAX:
+            stale += cached.pop(next(iter(cached)))
+        unused = (each for each in stale if each not in self._pins and each not in self.holds)
+        return [ReleaseBlob(each, evicts=True) for each in unused]
 
     def on_damaged(self, cid: Cid) -> list[Effect]:
         """Record that the store has deleted a damaged blob, and report that once."""

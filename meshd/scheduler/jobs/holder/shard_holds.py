@@ -7,6 +7,7 @@ from collections.abc import Container
 from meshd.core import BlobWanted, OwnerKind
 from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, RunState
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from protocols.types import Cid, NodeId
 
@@ -38,9 +39,13 @@ class ShardHolds:
     def update(self, shard: HeldShard) -> None:
         """Hold a shard's present inputs, checkpoints and outputs, and nothing else."""
         cids = [*dict(shard.blobs), *(checkpoint.state for checkpoint in shard.saved)]
-        if made := shard.finished:
-            cids += filter(None, (made.output, *(made.out_files or ())))
+        made = shard.finished
+        outputs = (made.output, *(made.out_files or ())) if made else ()
+        cids += filter(None, outputs)
         self._holds.declare(OwnerKind.SHARD, shard.lease, cids)
+        if shard.offer.is_turn:
+            states = (*(given.cid for given in shard.offer.inputs[:1]), *outputs)
+            self._holds.mark_states(parse_id(shard.offer.job).stem, states)
 
     def rename(self, before: Lease, shard: HeldShard) -> None:
         """Move the blobs of an adopted shard to its new lease."""

@@ -689,8 +689,11 @@ class ShardRunner:
         else:
             self.schedule.end(lease)
         effects: list[Effect] = [RunReleased(shard.run)] if shard.publishes else []
-        if shard.offer.sink is None and shard.finished and shard.finished.output:
-            effects.append(FlushBlobs())  # A later job may reuse the output.
+        is_reusable = shard.offer.sink is None or (
+            shard.offer.is_turn and shard.scheduler != self._me
+        )
+        if is_reusable and shard.finished and shard.finished.output:
+            effects.append(FlushBlobs())  # A later job, or the next turn, may take the output.
         if is_running:
             self.stopped.add(shard, now)
             del self._runs[shard.run]

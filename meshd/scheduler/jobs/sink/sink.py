@@ -358,6 +358,8 @@ class Sink:
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
         self.holds.declare(OwnerKind.RESULT, (job, shard), row.cids)
+        if row.name == job and (parsed := parse_id(job)).kind is IdKind.TURN:
+            self.holds.mark_states(parsed.stem, row.cids)
         self._identities.add(job)
 
     def _stored(
