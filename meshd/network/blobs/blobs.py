@@ -206,7 +206,8 @@ class Blobs:
                 return self.repairs.on_damaged(cid, now)
             case BlobPushed(cid=cid, node=node):
                 here = cid in self.pins and node != self._me
-                return self._server.push(cid, node, now) if here else []
+                is_new_state = cid in self.holds.states and node != self.pins.source_of(cid)
+                return self._server.push(cid, node, now, is_paced=is_new_state) if here else []
             case ShardFinished() | ShardCheckpointed():
                 return self._on_made(event, now)
             case Started():

@@ -172,23 +172,30 @@ class BlobServer:
         if not queue:
             del self._queues[peer]
 
-    def push(self, cid: Cid, node: NodeId, now: Instant) -> list[Effect]:
+    def push(self, cid: Cid, node: NodeId, now: Instant, *, is_paced: bool = False) -> list[Effect]:
         """Send a small blob, unrequested, to a node that will soon need it.
 
         This is best effort. The push is skipped if it was made recently or exceeds the rate limit,
         and a node that does not receive the blob requests it. Across a gap, the blob waits in
         custody.
+
+        Args:
+            is_paced: Whether the next such push waits for the node's reply, as with the states of
+                a service. The rate limit then applies only on a thin route.
         """
         if now < self._pushed.get((cid, node), now - PUSH_AGAIN_NS) + PUSH_AGAIN_NS:
             return []
-        if len(self._pushed_at) == PUSHES_PER_SECOND and now < self._pushed_at[0] + SECOND:
+        is_limited = not is_paced or self._rates.to_bps(node, now) < THIN_BPS
+        recent = self._pushed_at
+        if is_limited and len(recent) == PUSHES_PER_SECOND and now < recent[0] + SECOND:
             return []
         if gap_ns := self._gap_ns(node, now):
             self._waiting_until = [until for until in self._waiting_until if until > now]
             if len(self._waiting_until) >= PUSHES_WAITING_MAX:
                 return []
             self._waiting_until.append(now + gap_ns)
-        self._pushed_at.append(now)
+        if is_limited:
+            recent.append(now)
         self._pushed.pop((cid, node), None)
         self._pushed[cid, node] = now + gap_ns
         since = now - PUSH_AGAIN_NS

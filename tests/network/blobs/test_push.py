@@ -13,6 +13,7 @@ from meshd.core import (
     BlobStored,
     Effect,
     OpenBlob,
+    OwnerKind,
     PayloadArrived,
     PayloadOffered,
     ReadBlob,
@@ -165,6 +166,17 @@ def test_pushes_are_bounded_in_a_second() -> None:
     assert sum(sent) == server.PUSHES_PER_SECOND
     later = T0 + SECOND
     assert len(blobs.handle(BlobPushed(cid_of(many[-1]), OTHER), later)) == 1
+
+
+@pytest.mark.parametrize(("rate_bps", "count"), [(1e8, 20), (1e5, server.PUSHES_PER_SECOND)])
+def test_pushes_of_states_are_bounded_only_on_a_thin_route(monkeypatch, rate_bps, count) -> None:
+    monkeypatch.setattr(server.RouteRates, "to_bps", lambda *_: rate_bps)
+    states = [str(number).encode() for number in range(20)]
+    blobs = new_blobs(*states)
+    cids = [cid_of(state) for state in states]
+    blobs.holds.declare(OwnerKind.GUARDED_SERVICE, "bank", cids)
+    blobs.holds.mark_states("bank", cids)
+    assert sum(len(blobs.handle(BlobPushed(cid, OTHER), T0)) for cid in cids) == count
 
 
 def test_a_large_blob_is_not_pushed() -> None:

@@ -8,10 +8,10 @@ from itertools import count
 import pytest
 from msgspec import msgpack
 
-from meshd.core import JobSubmitted, ShardFinished, ShardLogged
+from meshd.core import FlushBlobs, JobSubmitted, ShardFinished, ShardLogged
 from meshd.scheduler.jobs.coordinator.turn_runs import TurnRun, last_run
 from meshd.scheduler.jobs.states import JobStatus
-from protocols.job import TurnOutput
+from protocols.job import Release, TurnOutput
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from sim.engine.modelled_shards import HostWorkers
@@ -81,3 +81,13 @@ def test_the_answers_of_a_second_run_never_complete_the_state_of_the_first(monke
     store(world).service_turns.add("t")
     world.run_for(15 * SECOND)
     assert next(states) != b"1" and world.job("t").row.status is JobStatus.RUNNING
+
+
+def test_the_holder_of_a_turn_caches_its_output_for_the_next_turn(monkeypatch):
+    world = begin_turn(monkeypatch, succeeded)
+    runner = world.node("b").scheduler.runner
+    world.run_for(SECOND // 2)
+    state = world.store("b", b"state")
+    runner.on_finished(ShardFinished("t/0/1", "ok", output=state), world.now)
+    release = Release("t", 0, 1, "delivered")
+    assert FlushBlobs() in runner.on_release(world.host("a").id, release, world.now)
