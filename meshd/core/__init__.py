@@ -79,6 +79,7 @@ from meshd.core.events import (
     RosterLoaded,
     ServiceEnded,
     ServiceRequested,
+    ServiceUpdateWanted,
     ServiceWanted,
     ShardCheckpointed,
     ShardFinished,
@@ -172,6 +173,7 @@ Event: TypeAlias = (
     | ReportJob
     | ServiceWanted
     | ServiceRequested
+    | ServiceUpdateWanted
     | ServiceEnded
     | ServiceCalled
     | StandingJobRemoved

@@ -319,6 +319,23 @@ class ServiceWanted:
     """The user whose jobs the turns are, or UNSET for the daemon's owner."""
     guardians: int | UnsetType = field(default=UNSET, kw_only=True)
     """Number of nodes that replicate the service, or UNSET if only this one stores it."""
+    state: Cid | UnsetType = field(default=UNSET, kw_only=True)
+    """The stored blob that the first turn gets as its state, or UNSET for an empty input."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceUpdateWanted:
+    """A request to replace the program of a service without guardians, after a trial turn."""
+
+    service: str
+    request: str
+    """A unique id for this update."""
+    spec: bytes
+    """The new `protocols.jobspec.JobSpec` of one turn, encoded as msgpack."""
+    until: Instant
+    """Time at which the update is refused if its trial turn has not ended."""
+    every_ns: Duration = 0
+    """The new interval between turns, or 0 to keep the present one."""
 
 
 @dataclass(frozen=True, slots=True)

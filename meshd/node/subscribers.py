@@ -87,6 +87,7 @@ from meshd.core import (
     ServiceCalled,
     ServiceEnded,
     ServiceRequested,
+    ServiceUpdateWanted,
     ServiceWanted,
     ShardCheckpointed,
     ShardFinished,
@@ -423,6 +424,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     # Services and standing jobs.
     ServiceWanted: (Part.SERVICES, Part.GUARDED_SERVICES),
     ServiceRequested: (Part.SERVICES,),
+    ServiceUpdateWanted: (Part.SERVICES,),
     ServiceCalled: (Part.SERVICE_CALLS,),
     ServiceEnded: (Part.SERVICES,),
     StandingJobWanted: (Part.STANDING,),

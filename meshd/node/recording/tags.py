@@ -34,6 +34,7 @@ TAGS: dict[type, str] = {
     core.ReportJob: "ReportJob",
     core.ServiceWanted: "ServiceWanted",
     core.ServiceRequested: "ServiceAsked",
+    core.ServiceUpdateWanted: "ServiceUpdateWanted",
     core.ServiceCalled: "ServiceCalled",
     core.ServiceEnded: "ServiceEnded",
     core.StandingJobRemoved: "StandingJobRemoved",

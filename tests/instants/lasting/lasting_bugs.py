@@ -10,7 +10,8 @@ from pytest import MonkeyPatch
 from meshd.routing import router
 from meshd.scheduler.jobs import publications
 from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause
-from meshd.scheduler.jobs.services import TurnDriver
+from meshd.scheduler.jobs.turn_driver import TurnDriver
+from meshd.scheduler.placement.eligibility import FailedNodes
 from tests.instants.lasting.lasting_rules import NO_WORSE_THAN_DEAD, SAME_OUTCOME
 
 
@@ -38,7 +39,7 @@ def service_stays_on_a_failing_node(patch: MonkeyPatch) -> None:
     original = TurnDriver._stays
 
     def stays(driver, service, *times):
-        service.excluded.clear()
+        service.excluded = FailedNodes()
         return original(driver, service, *times)
 
     patch.setattr(TurnDriver, "_stays", stays)

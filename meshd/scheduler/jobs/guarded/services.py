@@ -44,18 +44,17 @@ from meshd.scheduler.jobs.guarded.record import (
 from meshd.scheduler.jobs.identity import first_guarded_run, is_guarded_turn
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
-from meshd.scheduler.jobs.services import (
-    LOOK_AGAIN_NS,
-    REQUESTS_MAX,
-    SERVICES_MAX,
-    TAKEN_MAX,
+from meshd.scheduler.jobs.service_state import (
+    ProgramUpdate,
     Service,
     ServiceRow,
-    TurnDriver,
-    with_requests,
+    TurnFailure,
+    check_request,
 )
+from meshd.scheduler.jobs.services import SERVICES_MAX
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import earliest
+from meshd.scheduler.jobs.turn_driver import LOOK_AGAIN_NS, TurnDriver
 from protocols.bounds import COUNT_MAX, ROW_BYTES_MAX
 from protocols.errors import UNREADABLE, InputError, MeshError
 from protocols.types import Instant, JobId, NodeId
@@ -167,18 +166,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
                 call has then queued nothing.
         """
         service = self._leading(group, now)
-        name = service.name
         if has_id:
             service.anonymous.discard(request)
         if not _is_new(service, request, text):
             return []
-        if len(service.requests) >= REQUESTS_MAX:
-            raise MeshError("request-refused", f"{name} has too many requests already")
-        try:
-            job_specs.decode(msgpack.encode(with_requests(service.row, (text,) * TAKEN_MAX)))
-        except UNREADABLE as error:
-            message = f"the text cannot be an argument of the program of {name}: {error}"
-            raise MeshError("request-refused", message) from None
+        check_request(service, text)
         if not has_id:
             service.anonymous.add(request)
         self.report_deadline()
@@ -322,7 +314,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         service = LedService(definition.name, row, due_at, now, group=group, noted_turn=last.turn)
         service.why = "elected" if last.turn else "begun"
         if group.last_leader is not None:
-            service.excluded[group.last_leader] = self._excluded_until(group.last_leader, now)
+            service.excluded.add(group.last_leader, self._excluded_until(group.last_leader, now))
         return service
 
     # --- one turn after another -----------------------------------------------------------------
@@ -349,7 +341,12 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         return self._groups.end(service.group, reason, now) + dropped
 
     def _on_turn(
-        self, service: LedService, before: ServiceRow, taken: list[tuple[str, str]], now: Instant
+        self,
+        service: LedService,
+        before: ServiceRow,
+        taken: list[tuple[str, str]],
+        answers: tuple[bytes, ...] | None,
+        now: Instant,
     ) -> list[Effect]:
         row = service.row
         assert row.maker is not None
@@ -357,18 +354,17 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         outcomes = [service.conclude(request, state, now) for request in taken]
         return [*self._propose(service, state, outcomes, now), JobForgotten(row.maker)]
 
-    def _blames_requests(self, service: LedService) -> bool:
-        """Count only a failed run and not a lost node, because the failure of an id is final."""
-        view = self._scheduler.coordinator.find(service.row.job) if service.row.job else None
-        has_failed = view is not None and view.shards[0].row.failures > 0
-        return has_failed and super()._blames_requests(service)
+    def _on_update(
+        self, service: LedService, update: ProgramUpdate, failure: TurnFailure | None, now: Instant
+    ) -> list[Effect]:
+        raise AssertionError("a service with guardians takes no updates")
 
     def _on_refused(
-        self, service: LedService, request: tuple[str, str], code: str, now: Instant
+        self, service: LedService, request: tuple[str, str], failure: TurnFailure, now: Instant
     ) -> list[Effect]:
         """Commit the failure, so that no delayed copy of the request takes effect after it."""
         newest = service.group.newest
-        outcome = service.conclude(request, newest, now, code or "request-refused")
+        outcome = service.conclude(request, newest, now, failure.code or "request-refused")
         return self._propose(service, newest.after(newest.latest), [outcome], now)
 
     def _propose(
@@ -401,10 +397,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             return stays
         is_grounded = self._groups.recruitment.is_grounded
         definition = service.group.definition
-        risks = {
-            node: (service.excluded.get(node, 0), is_grounded(definition, node), node != self._me)
-            for node in stays
-        }
+        risks = {node: (is_grounded(definition, node), node != self._me) for node in stays}
         least = min(risks.values(), default=None)
         return {node: until for node, until in stays.items() if risks[node] == least}
 

@@ -1,0 +1,305 @@
+"""The stored and the in-memory state of a service, on the node that drives its turns."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from itertools import islice, takewhile
+from typing import Literal, NamedTuple, TypeAlias
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.core.rows import RowKind, RowPolicy, packed
+from meshd.scheduler.jobs.states import job_specs
+from meshd.scheduler.placement.constraints import regions_of
+from meshd.scheduler.placement.eligibility import FailedNodes
+from meshd.scheduler.placement.succession import (
+    Place,
+)
+from protocols.appended import LastFieldOptional
+from protocols.errors import UNREADABLE, MeshError
+from protocols.jobspec import JobSpec
+from protocols.types import Cid, Duration, Instant, JobId, NodeId
+
+TENURES_MAX = 256
+"""Maximum number of `Tenure` records in a service's history. The oldest is dropped first."""
+
+REQUESTS_MAX = 256
+"""Maximum number of requests that can be queued for one service."""
+
+TAKEN_MAX = 16
+"""Maximum number of queued requests that are passed to one turn of a service."""
+
+LOGGED_TURNS_MAX = 64
+"""Maximum number of turns in a service's log. The oldest is dropped first."""
+
+RunKind: TypeAlias = Literal["turn", "trial", "update", "standby"]
+"""The purpose of a run of a service's program. Only the output of a "turn" is kept."""
+
+
+class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
+    """The persistent record of a service, which survives a restart of the node that manages it."""
+
+    optional_items = 5
+
+    spec: JobSpec
+    """The single-shard job that each turn runs. Its placement region is the service's region."""
+    every_ns: Duration
+    """Interval between the starts of consecutive turns, unless a turn takes longer."""
+    begun_at: Instant
+    turns: int = 0
+    """Number of turns after which the service stops; 0 to run until it is stopped explicitly."""
+    stopped: bool = False
+    runs: int = 0
+    """Number of jobs ever submitted for this service, used to give each a unique id."""
+    turn: int = 0
+    """Number of turns completed, each of which produced a new state."""
+    state: Cid | None = None
+    """CID of the service's latest state, or None if it has none yet."""
+    maker: JobId | None = None
+    """The job that produced the latest state. Its result is kept until the next state is stored."""
+    job: JobId | None = None
+    """The job of the turn in progress, or None between turns."""
+    node: NodeId | None = None
+    """The node that currently runs the service's turns; None at first and after a failure."""
+    reason: str | None = None
+    """The error code with which the service was cancelled, or None if it was not."""
+    user: str | None = None
+    """The user whose jobs the turns are, or None for the daemon's owner."""
+    stored_at: Instant | None = None
+    """Time at which the latest state was stored, or None if that is unknown."""
+    writes_answers: bool | None = None
+    """Whether the program has written to `$MESHD_ANSWERS`, or None if it has had no reason to."""
+    version: int | None = None
+    """Number of updates of the program, or None if there has been none."""
+
+
+SERVICE_ROW = RowKind("service/", packed(ServiceRow), RowPolicy.REWRITTEN)
+"""A `ServiceRow`. The service's name follows the prefix."""
+
+
+@dataclass(slots=True)
+class Tenure:
+    """A period in which one node ran consecutive turns of a service."""
+
+    node: NodeId
+    begin: Instant
+    gap_ns: Duration
+    """Downtime before this tenure: from when a turn was due until this node accepted it."""
+    finish: Instant = 0
+    """Time at which this tenure's latest state was stored; 0 until its first turn completes."""
+    turns: int = 0
+    why: str = ""
+    """The reason why this tenure began.
+
+    It is "begun" for a new service, "restarted" after a restart of the managing node, "left" if the
+    previous satellite left the region, "draining" if it was drained, "outage" if it has a planned
+    outage, "silent" if it became unavailable between two turns, "elected" if another guardian has
+    become the leader, "busy" if other work had filled its slots, or else the error code of the
+    turn that failed.
+    """
+
+
+@dataclass(slots=True)
+class WarmStandby:
+    """A trial run of a service's turn on the satellite that is to take over next.
+
+    Its output is discarded. It ensures that the program and state are in place before the handover,
+    and reveals in advance if the successor cannot run them.
+    """
+
+    job: JobId
+    node: NodeId
+    done: bool = False
+
+
+class TurnFailure(NamedTuple):
+    """The error code of a failed run, and its message with the program's last words."""
+
+    code: str
+    message: str = ""
+
+
+class ProgramUpdate(NamedTuple):
+    """A request to replace the program of a service."""
+
+    request: str
+    spec: JobSpec
+    until: Instant
+    """Time at which the update is refused if its trial turn has not ended."""
+    every_ns: Duration = 0
+    """The new interval between turns, or 0 to keep the present one."""
+
+    def applied_to(self, row: ServiceRow) -> ServiceRow:
+        """Return a service's row with the new program."""
+        return replace(
+            row,
+            spec=self.spec,
+            every_ns=self.every_ns or row.every_ns,
+            writes_answers=row.writes_answers or None,
+            version=(row.version or 0) + 1,
+        )
+
+
+class Trial(NamedTuple):
+    """A turn without requests whose output is discarded. It tests a node and a program."""
+
+    node: NodeId
+    failure: TurnFailure | None = None
+    """The failure of the turn that this one is compared with, or None if it tests an update."""
+
+
+class LoggedTurn(NamedTuple):
+    """An entry in the log of a service."""
+
+    turn: int
+    """The number that the turn has, or would have had if its output had been kept."""
+    at: Instant
+    node: NodeId
+    kind: RunKind
+    requests: int
+    code: str
+    message: str
+    stderr: str
+
+
+class LocalOutcome(NamedTuple):
+    """The outcome of a request to a service without guardians, or of an update."""
+
+    turn: int
+    state: Cid | None
+    answer: bytes | None = None
+    """The program's line for the request, or None if the state is the answer."""
+    code: str = ""
+    message: str = ""
+
+
+@dataclass(slots=True)
+class Service:
+    """The in-memory state of one service on the node that manages it."""
+
+    name: str
+    row: ServiceRow
+    due_at: Instant
+    """Time at which the next turn should start."""
+    look_at: Instant
+    """Time at which the service is next re-evaluated, unless one of its jobs ends earlier."""
+    begun_at: Instant = 0
+    """Time at which a node accepted the current or most recent turn."""
+    standby: WarmStandby | None = None
+    excluded: FailedNodes = field(default_factory=FailedNodes)
+    """Nodes on which a turn failed, each with the time until which the service avoids it."""
+    failures: int = 0
+    """Number of consecutive failed turns, without those that a request has caused."""
+    code: str = ""
+    """The error code of the last turn, or empty if it succeeded."""
+    message: str = field(default="", kw_only=True)
+    """The message of the failure that `code` names."""
+    why: str = "begun"
+    """The reason that will be recorded in `Tenure.why` when the next tenure begins."""
+    tenures: deque[Tenure] = field(default_factory=lambda: deque(maxlen=TENURES_MAX))
+    requests: deque[tuple[str, str]] = field(default_factory=deque)
+    """Queue of unanswered requests, as (id, text). It is not persisted across a restart."""
+    taken: int = 0
+    """Number of requests, from the front of the queue, that were passed to the current turn."""
+    suspects: dict[str, set[str]] = field(default_factory=dict)
+    """The queued requests that were in a failed turn, and so get a turn of their own.
+
+    Each has the error codes of those of its failures after which a trial turn succeeded.
+    """
+    trial: Trial | None = None
+    """The trial turn that runs as `row.job`, or that starts next if there is no such job."""
+    update: ProgramUpdate | None = None
+    """The update that waits for the outcome of its trial turn."""
+    proven: NodeId | None = None
+    """The node on which the program last succeeded, or None if a node has failed since."""
+    needs_request: bool | None = None
+    """Whether every run without requests has failed, or None if there has been no such run."""
+    last_applied: tuple[str, ...] = ()
+    """The text of one applied request, which trial turns repeat if the program needs one."""
+    ended_at: Instant = 0
+    """Time at which the latest turn or trial turn ended."""
+    submitted_at: Instant = 0
+    """Time at which `row.job` was submitted."""
+    moves: int = 0
+    """Number of times that the current turn has been taken from a busy node."""
+    is_queued: bool = False
+    """Whether the current turn seems to wait behind other work, and no other node is free."""
+    log: deque[LoggedTurn] = field(default_factory=lambda: deque(maxlen=LOGGED_TURNS_MAX))
+    """The recent runs that have failed or have written to standard error, oldest first."""
+    outcomes: dict[str, LocalOutcome] = field(default_factory=dict)
+    """The outcomes of recent requests and updates by id, if the service has no guardians."""
+
+    @property
+    def place(self) -> Place | None:
+        """The region that the service follows, or else sunlight, or None if it runs anywhere."""
+        regions = regions_of(self.row.spec.placement)
+        return Place("", regions[0], has_radius=True) if regions else None
+
+    @property
+    def job_node(self) -> NodeId | None:
+        """The node that runs `row.job`. The trial of an update may run beside the serving node."""
+        return self.trial.node if self.trial else self.row.node
+
+    @property
+    def is_trying_update(self) -> bool:
+        return self.trial is not None and self.trial.failure is None
+
+    def on_success(self, requests: int) -> None:
+        """Record that the current job has succeeded with a number of requests."""
+        self.proven = self.job_node
+        self.failures = 0
+        self.code = ""
+        if not requests:
+            self.needs_request = False
+
+    def take_batch(self) -> tuple[str, ...]:
+        """Choose the requests of the next turn, and return their texts. They stay in the queue."""
+        first = list(islice(self.requests, TAKEN_MAX))
+        batch = list(takewhile(lambda request: request[0] not in self.suspects, first)) or first[:1]
+        self.taken = len(batch)
+        return tuple(text for _, text in batch)
+
+    def take_answered(self) -> list[tuple[str, str]]:
+        """Dequeue the requests of the last turn, which have their outcome, and return them."""
+        answered = [self.requests.popleft() for _ in range(self.taken)]
+        self.taken = 0
+        for request, _ in answered:
+            self.suspects.pop(request, None)
+        return answered
+
+    def suspect_taken(self) -> list[set[str]]:
+        """Add the requests of the last turn to `suspects`, and return their entries."""
+        taken = islice(self.requests, self.taken)
+        return [self.suspects.setdefault(request, set()) for request, _ in taken]
+
+    def defer_taken(self) -> None:
+        """Move the requests of the last turn to the end of the queue."""
+        self.requests.rotate(-self.taken)
+        self.taken = 0
+
+
+def check_request(service: Service, text: str) -> None:
+    """Raise "request-refused" if a service's queue is full, or a text cannot be an argument."""
+    if len(service.requests) >= REQUESTS_MAX:
+        raise MeshError("request-refused", f"{service.name} has too many requests already")
+    if fault := argument_fault(service.row, text):
+        message = f"the text cannot be an argument of the program of {service.name}: {fault}"
+        raise MeshError("request-refused", message)
+
+
+def argument_fault(row: ServiceRow, text: str) -> str:
+    """Return why a full batch of requests with this text is no valid job, or "" if it is one."""
+    try:
+        job_specs.decode(msgpack.encode(with_requests(row, (text,) * TAKEN_MAX)))
+    except UNREADABLE as error:
+        return str(error)
+    return ""
+
+
+def with_requests(row: ServiceRow, requests: tuple[str, ...]) -> JobSpec:
+    """Return a service's job with its state as the input, and `requests` as further arguments."""
+    turn = row.spec.shards[0]
+    shard = replace(turn, input=row.state, command=(*turn.command, *requests))
+    return replace(row.spec, shards=(shard,))
