@@ -256,6 +256,7 @@ class ServiceGroup:
         newest = self.newest
         kept = [newest.blob, self.committed.state, *newest.answer_states()]
         if self.is_active:
+            kept.append(newest.prior.state)  # A restart forgets that `newest` is committed.
             kept += (*self.definition.spec.cids, *self.newest_definition.spec.cids)
             kept += self.proposed_blobs if self.raft.is_leader else ()
         return [*cids, *self.missing_blobs, *(c for c in kept if c and c in register.stored_blobs)]

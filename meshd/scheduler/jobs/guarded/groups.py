@@ -85,17 +85,17 @@ class ServiceGroups:
 
     # --- commands -------------------------------------------------------------------------------
 
-    def found(self, definition: ServiceDefinition, now: Instant) -> list[Effect]:
-        """Create the group of a new service, with this node as its only member."""
+    def found(self, definition: ServiceDefinition, state: Cid | None, now: Instant) -> list[Effect]:
+        """Create the group of a new service, whose only member has the initial state, if any."""
         effects = self._make_room(now)
         at = now
         while (name := identity_of(JobId(definition.name), self._me, at)) in self.by_id:
             at += 1
         group = self._add(name)
-        start = TurnResult(at=now)
+        start = TurnResult(state=state, at=now)
         rows = {
             DEFINITION_KEY: msgpack.encode(definition),
-            REGISTER_KEY: msgpack.encode(ServiceState(latest=start, prior=start)),
+            REGISTER_KEY: msgpack.encode(ServiceState(state, start, start)),
         }
         return effects + self._after(group, group.raft.bootstrap(rows, 0, now), now)
 
@@ -239,6 +239,8 @@ class ServiceGroups:
             output = output.merge(group.membership.update(raft, find, now))
             effects += [*group.read_rows(), *self._search(group, now)]
         self._context.holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
+        if group.is_guardian:
+            self._context.holds.mark_states(group.definition.name, [group.newest.blob])
         output = with_append_barrier(raft, output)
         effects += [Persist(row_key(group.id, key), value) for key, value in output.rows.items()]
         effects += [self._send(group, node, message, now) for node, message in output.messages]

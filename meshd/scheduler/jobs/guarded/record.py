@@ -112,6 +112,8 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
     """The latest states that are the answers of outcomes in the windows, oldest first."""
     version: Count = 1
     """The version of the definition whose program runs the next turn."""
+    writes_answers: bool | None = None
+    """Whether the program writes answers, so that its hosts must support them; None if unknown."""
 
     def __post_init__(self) -> None:
         if self.blob != self.latest.state:

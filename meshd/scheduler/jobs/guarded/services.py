@@ -11,7 +11,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
+from meshd.base.names import some_names
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
@@ -35,11 +37,13 @@ from meshd.scheduler.jobs.guarded.group import ServiceGroup
 from meshd.scheduler.jobs.guarded.groups import ServiceGroups
 from meshd.scheduler.jobs.guarded.outcomes import RequestOutcome, digest_of
 from meshd.scheduler.jobs.guarded.record import (
+    UPDATE_KEY,
     GroupPointer,
     ServiceDefinition,
     ServiceState,
     TurnResult,
     read_definition,
+    update_text,
 )
 from meshd.scheduler.jobs.identity import first_guarded_run, is_guarded_turn
 from meshd.scheduler.jobs.ownership import Ownership
@@ -55,9 +59,13 @@ from meshd.scheduler.jobs.services import SERVICES_MAX
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.jobs.turn_driver import LOOK_AGAIN_NS, TurnDriver
-from protocols.bounds import COUNT_MAX, ROW_BYTES_MAX
+from protocols.bounds import COUNT_MAX, ROW_BYTES_MAX, TEXT_MAX
 from protocols.errors import UNREADABLE, InputError, MeshError
-from protocols.types import Instant, JobId, NodeId
+from protocols.jobspec import JobSpec
+from protocols.types import MINUTE, Duration, Instant, JobId, NodeId
+
+TRIAL_WAIT_NS = MINUTE
+"""Time after which an update is refused if it is still waiting for its trial turn."""
 
 
 @dataclass(slots=True)
@@ -71,15 +79,22 @@ class LedService(Service):
     """The ids of queued requests that were generated, because their callers chose none."""
 
     def conclude(
-        self, request: tuple[str, str], state: ServiceState, now: Instant, code: str = ""
+        self, request: tuple[str, str], result: TurnFailure | bytes | None, now: Instant
     ) -> RequestOutcome:
-        """Return the outcome of a dequeued request, as (id, text), that made or failed a state."""
+        """Return the outcome of a request, as (id, text), that has just left the queue.
+
+        Args:
+            result: Its failure, its answer, or None if the state in `row` is its answer.
+        """
         name, text = request
         has_id = name not in self.anonymous
         self.anonymous.discard(name)
         digests = (digest_of(name), digest_of(text))
-        blob = None if code else state.blob
-        return RequestOutcome(*digests, state.latest.turn, blob, code, now, has_id=has_id)
+        outcome = RequestOutcome(*digests, self.row.turn, None, "", now, has_id=has_id)
+        if isinstance(result, TurnFailure):
+            code = result.code or "request-refused"
+            return replace(outcome, code=code, message=result.message[:TEXT_MAX])
+        return replace(outcome, state=self.row.state, answer=result)
 
 
 class GuardedServices(TurnDriver[LedService], DeadlineReporter):
@@ -176,6 +191,34 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         self.report_deadline()
         return self._queue(service, request, text, now)
 
+    def update(
+        self, group: JobId, request: str, spec: JobSpec, every_ns: Duration, now: Instant
+    ) -> list[Effect]:
+        """Try a new program, whose blobs are stored here, unless the id `request` is known already.
+
+        Its success or failure is committed as the outcome of that id, with `update_text(spec)`.
+
+        Args:
+            every_ns: The new interval between turns, or 0 to keep the present one.
+
+        Raises:
+            MeshError: "old-guardian", "update-in-progress", "bad-service", or an error of `ask`.
+        """
+        service = self._leading(group, now)
+        if not _is_new(service, request, update_text(spec)):
+            return []
+        if fault := self._old_guardian_fault(service, "be updated"):
+            raise MeshError("old-guardian", fault)
+        update = ProgramUpdate(
+            request, spec, now + self._router.pace.stretch(TRIAL_WAIT_NS), every_ns
+        )
+        try:
+            _read_back(_updated(service.group.newest_definition, update))
+        except UNREADABLE as error:
+            raise InputError("bad-service", f"{service.name} cannot be updated: {error}") from None
+        self.report_deadline()
+        return self._update(service, update, now)
+
     def stop(self, group: JobId, now: Instant) -> list[Effect]:
         """Propose the end of a service, unless it has stopped, or raise "no-quorum"."""
         known = self.find(group)
@@ -227,11 +270,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         schedule = (wanted.every_ns, now, wanted.turns)
         owners = (wanted.user or None, self._me, self._ownership.owner(self._me))
         guardians = (wanted.guardians, self._router.geometry.has_orbits)
-        row = msgpack.encode((wanted.service, spec, *schedule, *owners, *guardians))
         try:
-            if len(row) > ROW_BYTES_MAX:
-                raise ValueError(f"its job has over {ROW_BYTES_MAX} bytes; move data into files")
-            return read_definition(row)
+            return _read_back((wanted.service, spec, *schedule, *owners, *guardians))
         except UNREADABLE as error:
             message = f"{wanted.service} cannot have {wanted.guardians} guardians: {error}"
             raise InputError("bad-service", message) from None
@@ -248,8 +288,10 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             case BlobStored() | BlobFailed() | BlobDamaged():
                 has_failed = not isinstance(event, BlobStored)
                 return self._groups.on_blob(event.cid, now, has_failed=has_failed)
+            case ServiceWanted() if event.guardians:
+                return self._groups.found(self._define(event, now), event.state or None, now)
             case ServiceWanted():
-                return self._groups.found(self._define(event, now), now) if event.guardians else []
+                return []
             case Started(rows=rows):
                 return [*self._groups.restore(rows, now), *self._drop_old_turns()]
             case _:
@@ -309,6 +351,9 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             state=last.state,
             node=last.node,
             user=definition.user,
+            stored_at=last.at,
+            writes_answers=group.newest.writes_answers,
+            version=max(0, definition.version - 1),
         )
         due_at = min(last.at, now) + row.every_ns if last.turn else now
         service = LedService(definition.name, row, due_at, now, group=group, noted_turn=last.turn)
@@ -351,37 +396,63 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         row = service.row
         assert row.maker is not None
         state = service.group.newest.after(TurnResult(row.turn, row.state, now, row.node))
-        outcomes = [service.conclude(request, state, now) for request in taken]
-        return [*self._propose(service, state, outcomes, now), JobForgotten(row.maker)]
-
-    def _on_update(
-        self, service: LedService, update: ProgramUpdate, failure: TurnFailure | None, now: Instant
-    ) -> list[Effect]:
-        raise AssertionError("a service with guardians takes no updates")
+        results: Sequence[bytes | None] = answers or [None] * len(taken)
+        outcomes = [service.conclude(*each, now) for each in zip(taken, results, strict=True)]
+        return [*self._propose(service, state, outcomes, {}, now), JobForgotten(row.maker)]
 
     def _on_refused(
         self, service: LedService, request: tuple[str, str], failure: TurnFailure, now: Instant
     ) -> list[Effect]:
         """Commit the failure, so that no delayed copy of the request takes effect after it."""
         newest = service.group.newest
-        outcome = service.conclude(request, newest, now, failure.code or "request-refused")
-        return self._propose(service, newest.after(newest.latest), [outcome], now)
+        outcome = service.conclude(request, failure, now)
+        return self._propose(service, newest.after(newest.latest), [outcome], {}, now)
+
+    def _on_update(
+        self, service: LedService, update: ProgramUpdate, failure: TurnFailure | None, now: Instant
+    ) -> list[Effect]:
+        """Commit the new program or its refusal. No turn starts before that."""
+        request = (update.request, update_text(update.spec))
+        old = service.group.newest_definition
+        if failure is None and (fault := self._old_guardian_fault(service, "be updated")):
+            failure = TurnFailure("old-guardian", fault)  # It has joined during the trial turn.
+            service.row = replace(service.row, spec=old.spec, every_ns=old.every_ns, version=None)
+        if failure is not None:
+            return self._on_refused(service, request, failure, now)
+        definition = _updated(old, update)
+        newest = service.group.newest
+        state = replace(newest.after(newest.latest), version=definition.version)
+        outcome = service.conclude(request, b"", now)
+        return self._propose(
+            service, state, [outcome], {UPDATE_KEY: msgpack.encode(definition)}, now
+        )
+
+    def _answers_fault(self, service: LedService) -> str:
+        return self._old_guardian_fault(service, "use $MESHD_ANSWERS")
+
+    def _old_guardian_fault(self, service: LedService, action: str) -> str:
+        """Return the message that guardians of an earlier release prevent an action, or ""."""
+        names = sorted(map(self._router.directory.name_of, self.old_guardians(service.group)))
+        if not names:
+            return ""
+        reason = "while a guardian runs an earlier release of meshd"
+        return f"{service.name} cannot {action} {reason}; upgrade {some_names(names, 3)}"
 
     def _propose(
         self,
         service: LedService,
         state: ServiceState,
         outcomes: Sequence[RequestOutcome],
+        rows: dict[str, bytes],
         now: Instant,
     ) -> list[Effect]:
-        """Propose a state with new outcomes, in the best format that all guardians can read."""
+        """Propose a state with new outcomes and rows, in a format that all guardians can read."""
         group = service.group
-        rows: dict[str, bytes] = {}
+        state = replace(state, writes_answers=service.row.writes_answers)
         if state.fits_inline(outcomes) or self.old_guardians(group):
-            state = state.with_inline(outcomes)
-        else:
-            state, rows = state.with_rows(group.raft.pending_rows, outcomes)
-        return self._groups.propose(group, state, rows, now)
+            return self._groups.propose(group, state.with_inline(outcomes), rows, now)
+        state, written = state.with_rows(group.raft.pending_rows, outcomes)
+        return self._groups.propose(group, state, rows | written, now)
 
     def _save(self, service: LedService) -> list[Effect]:
         """Store nothing, because a new term starts from the group's record alone."""
@@ -412,6 +483,8 @@ def _is_new(service: LedService, request: str, text: str) -> bool:
     group = service.group
     outcome = group.outcome_in(group.newest, request)
     queued = dict(service.requests).get(request)
+    if service.update is not None and service.update.request == request:
+        queued = update_text(service.update.spec)
     if queued == text or (outcome is not None and outcome.is_for(text)):
         return False
     if queued is not None or outcome is not None:
@@ -420,6 +493,19 @@ def _is_new(service: LedService, request: str, text: str) -> bool:
     if group.is_stopping or not group.is_formed:
         raise MeshError("no-quorum", f"{service.name} is waiting for its guardians; try again")
     return True
+
+
+def _updated(definition: ServiceDefinition, update: ProgramUpdate) -> ServiceDefinition:
+    every_ns = update.every_ns or definition.every_ns
+    return replace(definition, spec=update.spec, every_ns=every_ns, version=definition.version + 1)
+
+
+def _read_back(fields: object) -> ServiceDefinition:
+    """Return a definition as a guardian will read it, or raise one of `UNREADABLE`."""
+    definition = read_definition(msgpack.encode(fields))
+    if len(msgpack.encode(definition)) > ROW_BYTES_MAX:
+        raise ValueError(f"its job has over {ROW_BYTES_MAX} bytes; move data into files")
+    return definition
 
 
 def _notes(service: LedService) -> list[Effect]:
