@@ -474,6 +474,14 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A service has too many unanswered requests.",
             "Ask again after its next turn.",
         ),
+        "update-in-progress": (
+            "Another update of the service is waiting for its trial turn.",
+            "Try again when that update has ended.",
+        ),
+        "answers-unsupported": (
+            "The program wrote answers that a guardian cannot store. The request was not applied.",
+            "Upgrade the guardians, and send the request with a new id.",
+        ),
         "services-full": (
             "The daemon has its maximum number of services or models.",
             "Stop one of them.",

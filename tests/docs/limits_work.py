@@ -170,6 +170,7 @@ JOBS = (
         "services that a daemon remembers, running or not",
         "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
     ),
+    Limit("turns in the log of a service", "meshd.scheduler.jobs:LOGGED_TURNS_MAX"),
     Limit(
         "request ids that a service with guardians remembers, at least",
         "meshd.scheduler.jobs:SEALED_IDS_MIN",

@@ -143,11 +143,13 @@ class ProgramUpdate(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """A turn without requests whose output is discarded. It tests a node and a program."""
+    """A turn whose output is discarded. It tests a node and a program."""
 
     node: NodeId
     failure: TurnFailure | None = None
     """The failure of the turn that this one is compared with, or None if it tests an update."""
+    texts: tuple[str, ...] = ()
+    """A request that has succeeded before, if the program has just refused to run without one."""
 
 
 class LoggedTurn(NamedTuple):
@@ -214,10 +216,10 @@ class Service:
     """The update that waits for the outcome of its trial turn."""
     proven: NodeId | None = None
     """The node on which the program last succeeded, or None if a node has failed since."""
-    needs_request: bool | None = None
-    """Whether every run without requests has failed, or None if there has been no such run."""
+    runs_without_requests: bool = False
+    """Whether the program is known to have succeeded without requests."""
     last_applied: tuple[str, ...] = ()
-    """The text of one applied request, which trial turns repeat if the program needs one."""
+    """The text of one applied request, or nothing if there has been none."""
     ended_at: Instant = 0
     """Time at which the latest turn or trial turn ended."""
     submitted_at: Instant = 0
@@ -252,7 +254,7 @@ class Service:
         self.failures = 0
         self.code = ""
         if not requests:
-            self.needs_request = False
+            self.runs_without_requests = True
 
     def take_batch(self) -> tuple[str, ...]:
         """Choose the requests of the next turn, and return their texts. They stay in the queue."""

@@ -276,9 +276,11 @@ class TurnDriver(ABC, Generic[Driven]):
             code, last_run(self._scheduler.coordinator.store, service.row.job).message
         )
         self._on_job_ended(service, failure, now)
+        has_run = view and view.rows[0].failures and code not in (*INPUT_ERRORS, DAMAGED)
         if service.is_trying_update:
-            return self._end_update(service, failure, now)
-        if view and view.rows[0].failures and code not in (*INPUT_ERRORS, DAMAGED):
+            unrun = TurnFailure(code, "its node could not finish the trial turn; try again")
+            return self._end_update(service, failure if has_run else unrun, now)
+        if has_run:
             return self._on_program_failed(service, failure, now)
         service.message = failure.message
         return self._fail(service, code, now)
@@ -287,14 +289,11 @@ class TurnDriver(ABC, Generic[Driven]):
         self, service: Driven, failure: TurnFailure, now: Instant
     ) -> list[Effect]:
         """Plan a trial turn if requests may have caused a failure, or else blame the node."""
-        node = service.row.node
-        if service.taken and service.trial is None and node is not None:
+        if (trial := _trial_after(service, failure)) is not None:
             service.suspect_taken()
             effects = self._drop_current(service)
-            service.trial = Trial(node, failure)
+            service.trial = trial
             return effects
-        if service.needs_request is None:
-            service.needs_request = True
         if service.failures:  # The program may still work with the other requests.
             service.defer_taken()
         service.message = failure.message
@@ -369,9 +368,8 @@ class TurnDriver(ABC, Generic[Driven]):
 
     def _start_trial(self, service: Driven, now: Instant) -> list[Effect]:
         """Start the trial turn that a failure or an update needs, or else return no effects."""
-        if service.trial is not None:
-            texts = service.last_applied if service.needs_request else ()
-            return self._start(service, service.trial.node, with_requests(service.row, texts), now)
+        if (trial := service.trial) is not None:
+            return self._start(service, trial.node, with_requests(service.row, trial.texts), now)
         if service.update is None:
             return []
         updated = dataclasses.replace(service, row=service.update.applied_to(service.row))
@@ -570,6 +568,17 @@ class TurnDriver(ABC, Generic[Driven]):
             return []
         self._release(job)
         return [JobCancelled(job), JobForgotten(job)]
+
+
+def _trial_after(service: Service, failure: TurnFailure) -> Trial | None:
+    """Return the trial turn that could show that requests have caused a failure, or None."""
+    trial = service.trial
+    if trial is None:
+        return Trial(service.row.node, failure) if service.taken and service.row.node else None
+    may_need_request = failure.code in _DELIBERATE and not service.runs_without_requests
+    if may_need_request and service.last_applied and not trial.texts:
+        return trial._replace(texts=service.last_applied)
+    return None
 
 
 def _request_count(service: Service, view: JobView) -> int:

@@ -26,6 +26,9 @@ TURN_MARGIN_NS = SECOND
 """Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
 
 
+NEWER_HOST_FAILURES_MAX = 3
+"""Number of failed turns after which a program that may write answers also tries older hosts."""
+
 LOAD_LAG_NS = SECOND
 """Time after which a node's beacons show a change of its load, without the light time."""
 
@@ -64,8 +67,9 @@ class TurnHosts:
             stays = dict.fromkeys(in_reach or nodes, now + AHEAD_NS + MINUTE)
         else:
             stays = self._overhead(service, nodes, now, at)
-        stays = {node: stays[node] for node in service.excluded.preferred(stays)}
-        return self._preferred(service, stays, now) if at == now else stays
+        nodes = service.excluded.preferred(self._prefer_answering(service, stays))
+        stays = {node: stays[node] for node in nodes}
+        return self._prefer_free(service, stays, now) if at == now else stays
 
     def leaves_at(self, service: Service, now: Instant) -> Instant:
         """Return when the last serving node leaves the region, or `now` if it is not over it."""
@@ -121,12 +125,17 @@ class TurnHosts:
         patience_ns = (expected_ns + self._lag_ns(node, now)) << service.moves
         return now >= service.submitted_at + patience_ns
 
-    def _preferred(
+    def _prefer_answering(self, service: Service, stays: dict[NodeId, Instant]) -> list[NodeId]:
+        """Narrow a choice to the nodes that set `$MESHD_ANSWERS`, if the program may need it."""
+        may_answer = service.row.writes_answers is None and (service.requests or service.update)
+        if may_answer and service.failures < NEWER_HOST_FAILURES_MAX:
+            return list(filter(self.sets_answers, stays)) or list(stays)
+        return list(stays)
+
+    def _prefer_free(
         self, service: Service, stays: dict[NodeId, Instant], now: Instant
     ) -> dict[NodeId, Instant]:
-        """Narrow a choice to the nodes that can pass answers on, and then to the free ones."""
-        if service.row.writes_answers is None and (service.requests or service.update):
-            stays = {node: end for node, end in stays.items() if self.sets_answers(node)} or stays
+        """Narrow a choice to the free nodes that stay for a whole turn, if others are busy."""
         if not any(self.is_busy(service, node, now) for node in stays):
             return stays
         lasting = (node for node in stays if stays[node] >= turn_end(service, now))

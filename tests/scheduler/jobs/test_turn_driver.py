@@ -190,8 +190,18 @@ def test_a_program_that_answers_stays_off_a_host_without_answers(bank):
     bank.ask(wait_s=50)
     assert bank.service.outcomes["0"].answer == b"x"
     bank.broken = {"a"}
-    bank.ask("y")
+    bank.ask("y", wait_s=20)
     assert "1" not in bank.service.outcomes
+
+
+def test_one_failure_does_not_send_the_first_request_to_a_host_without_answers(bank):
+    bank.old = "b"
+    service = bank.start()
+    bank.broken = {"a"}
+    bank.ask("x")
+    bank.broken = set()
+    bank.ask(wait_s=3)
+    assert service.outcomes["0"].answer == b"x"
 
 
 def test_a_host_without_answers_is_named_if_there_is_no_other(bank):
