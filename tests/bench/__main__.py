@@ -15,6 +15,7 @@ from rich.console import Console
 from tests.bench import (
     beacon_loss,
     busy_gossip,
+    counter,
     dashboard,
     emulator,
     episodes,
@@ -92,6 +93,8 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "planet": planet.show,
     "executor": executor.show,
     "jobs": overhead.show,
+    "counter": counter.show,
+    "counter-full": counter.show_full,
     "reruns": reruns.show,
     "sandbox": sandbox.show,
     "serving": serving.show,
@@ -110,6 +113,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "releases": releases.show,
     "quiet-releases": quiet.compare,
     "wide-releases": wide.compare,
+    "counter-releases": counter.compare,
     "local-links": local_links.compare,
     "local-releases": local_start.compare,
 }
@@ -120,7 +124,7 @@ They run only when named, and are never written to the manual, which describes o
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns"),
+    *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
