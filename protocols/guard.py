@@ -64,16 +64,17 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     """The leader's request that a follower store a new state (Raft's AppendEntries).
 
-    A message that carries no rows and no new version is a heartbeat.
+    A message that carries no rows and no new version is a heartbeat. One whose `base` exceeds its
+    `version` is a probe, which only asks what the follower has stored.
     """
 
-    optional_items = 4
+    optional_items = 5
 
     job: Job_
     term: Term
     version: Version
     base: Version
-    """The version, in the same term, that `rows` is a delta against; 0 for a full snapshot."""
+    """The version that `rows` is a delta against; 0 for a full snapshot."""
     settled: Version
     """The newest version that the leader knows to be committed (Raft's `leaderCommit`)."""
     part: Annotated[int, Meta(ge=0, lt=SPLIT_PARTS_MAX)]
@@ -97,6 +98,8 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     """
     successor: Node_ | None = None
     """The member that is to start an election at once because the sender resigns, or None."""
+    base_term: Term | None = None
+    """The term of `base` if it is an earlier one (Raft's `prevLogTerm`), or else None."""
 
 
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):

@@ -2,6 +2,9 @@
 
 A "state" is one version of the replicated record, and takes the place of a Raft log entry. The
 leader sends each follower the rows that changed since the state it last acknowledged.
+
+A register that needs several messages is not sent blindly. As in etcd's probing state, a follower
+that has not answered is first asked what it has stored.
 """
 
 from __future__ import annotations
@@ -9,8 +12,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from meshd.base.waits import Pace
-from meshd.scheduler.replication.register import is_replaceable
+from meshd.scheduler.replication.register import REGISTER_KEY, is_replaceable
 from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
 from protocols.guard import NOBODY, AppendReply, AppendRows, Incarnation, Version
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
@@ -31,6 +36,12 @@ PART_NS = SECOND
 """Extra timeout for each message after the first, when a state takes several messages.
 
 It allows for a link that is busy, or that carries only one megabit per second.
+"""
+
+PROBES_MAX = 7
+"""Maximum number of unanswered probes before a service's large record is sent to a guardian anyway.
+
+A follower that has failed to fetch a blob is silent, and retries only when it gets the rows.
 """
 
 SUSPENDED: Instant = 1 << 62
@@ -58,6 +69,8 @@ class FollowerProgress:
     """Time to wait for a reply to the last state sent, or to a part of it, before retrying."""
     unanswered: int = 0
     """Number of appends and heartbeats sent since the follower last replied."""
+    probes: int | None = 0
+    """Number of probes sent since the last large state, or None if a reply has followed them."""
     is_retry_owed: bool = False
     """Whether `quiescence` has resumed the retransmissions, and none has been sent since."""
     matched: StateVersion = NO_STATE
@@ -91,6 +104,8 @@ class LeaderState:
     """The first version written in this term, which includes all rows from earlier terms."""
     formed: Version = 1
     """The first version that contains the current membership."""
+    inherited: StateVersion | None = None
+    """The state with which this leader was elected, or None if it has founded or restarted."""
     changed: dict[str, Version] = field(default_factory=dict)
     """The version in which each row was last written, by row key and oldest first."""
     followers: dict[NodeId, FollowerProgress] = field(default_factory=dict)
@@ -131,10 +146,11 @@ class LeaderState:
             progress.next_send_at = now
         elif progress.matched == state.held:
             progress.next_send_at = next_heartbeat(self.pace, now)
-        elif progress.matched >= progress.sent:
+        elif progress.matched >= progress.sent or progress.probes:
             progress.next_send_at = now
         else:  # More parts are in flight. Retransmit only if the replies stop.
             progress.next_send_at = now + progress.timeout_ns
+        progress.probes = None
 
     def on_sent(self, node: NodeId, now: Instant, trip_ns: Duration, parts: int) -> None:
         """Start the retransmission timer after a state or heartbeat was sent to a follower.
@@ -176,13 +192,24 @@ class LeaderState:
         # one would differ from the delta that the follower may have begun to reassemble.
         has_base = progress.matched >= StateVersion(state.held.term, self.first)
         base = progress.matched.version if has_base else 0
-        missing = {key: rows[key] for key in self._written_after(base)} if base else rows
-        return split_append(job, state, missing, base)
+        parts = split_append(job, state, self._written_after(base, rows) if base else rows, base)
+        if len(parts) == 1 or REGISTER_KEY not in rows:
+            return parts
+        if progress.probes is not None and progress.probes < PROBES_MAX:
+            progress.probes += 1
+            return split_append(job, state, {}, state.held.version + 1)
+        progress.probes = 0
+        if progress.matched != self.inherited:
+            return parts
+        term, base = progress.matched
+        parts = split_append(job, state, self._written_after(base, rows), base)
+        return [replace(part, base_term=term) for part in parts]
 
-    def _written_after(self, version: Version) -> list[str]:
-        """Return the keys of the rows that are newer than a version of this term, oldest first."""
+    def _written_after(self, version: Version, rows: dict[str, bytes]) -> dict[str, bytes]:
+        """Return the rows that this leader has written after a version, oldest first."""
         keys = list(self.changed)
-        return keys[bisect_right(keys, version, key=self.changed.__getitem__) :]
+        first = bisect_right(keys, version, key=self.changed.__getitem__)
+        return {key: rows[key] for key in keys[first:]}
 
 
 def next_heartbeat(pace: Pace, now: Instant) -> Instant:

@@ -588,9 +588,9 @@ class RaftNode:
                 self._persist(output)
         if append.term == state.held.term:
             self._note_commit(append.settled)
-        if version <= state.held:
+        if version <= state.held or append.base > append.version:  # The latter is a probe.
             return False
-        if append.base and (state.held.term != append.term or state.held.version < append.base):
+        if not state.has_base_of(append):
             return True
         identity = (append.term, append.version, append.base)
         rows = self._partial.add(identity, append.part, append.parts, append.rows)
@@ -724,7 +724,8 @@ class RaftNode:
                 self._request_votes(candidacy, output, now)
                 return
         self._candidacy = None
-        self._leader = LeaderState(self.pace, self.hard_state.held.version + 1)
+        held = self.hard_state.held
+        self._leader = LeaderState(self.pace, held.version + 1, inherited=held)
         self.hard_state = self.hard_state.with_absent(self.me, False)
         self._write({}, output, now)
         self._advance(output, now)

@@ -37,8 +37,6 @@ class DeferredAppend(NamedTuple):
     source: NodeId
     append: AppendRows
     """One message with the rows of all the state's parts."""
-    blob: Cid
-    """The first of the blobs that is missing."""
 
 
 @dataclass(slots=True)
@@ -71,13 +69,12 @@ class Register:
         A newer state does not displace a waiting one, or a slow follower would never store any.
         """
         named = tuple(blobs)
-        missing = [blob for blob in named if blob not in self.stored_blobs]
-        if not missing:
+        if all(blob in self.stored_blobs for blob in named):
             self.stop_waiting()
             return False
         if self.deferred is None:
             whole = replace(append, part=0, parts=1, rows=tuple(map(Row, rows, rows.values())))
-            self.deferred = DeferredAppend(named, source, whole, missing[0])
+            self.deferred = DeferredAppend(named, source, whole)
         return True
 
     def end_fetch(self, blob: Cid) -> DeferredAppend | None:
@@ -89,7 +86,6 @@ class Register:
         if deferred is None or blob not in deferred.blobs:
             return None
         if blob in self.stored_blobs and self.awaited:
-            self.deferred = deferred._replace(blob=self.awaited[0])
             return None
         self.deferred = None
         self.is_starved = blob not in self.stored_blobs

@@ -92,6 +92,12 @@ class HardState(LastFieldOptional, frozen=True):
             return self.held if self.held.version and not self.is_provisional else None
         return max(self.held, self.dropped)
 
+    def has_base_of(self, append: AppendRows) -> bool:
+        """Return whether the rows of an append turn the stored state into the append's state."""
+        if not append.base or self.held == (append.base_term, append.base):
+            return True
+        return self.held.term == append.term and self.held.version >= append.base
+
     def after_storing(self, append: AppendRows, settled: Version) -> HardState:
         """Return the metadata of this follower once it has stored the state in an append."""
         version = StateVersion(append.term, append.version)

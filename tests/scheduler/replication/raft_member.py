@@ -34,6 +34,9 @@ HELD = StateVersion(2, 5)
 ROWS = {"spec": b"job"}
 """The rows of that state."""
 
+SEALED_KEY = f"{REGISTER_KEY}/sealed"
+"""The key of a further row of the register."""
+
 Message = TypeVar("Message", bound=RaftMessage)
 
 

@@ -1,10 +1,11 @@
-"""Tests of the replaceable row of a Raft group, and of the blob that it names."""
+"""Tests of the replaceable rows of a Raft group, and of the blobs that they name."""
 
 from __future__ import annotations
 
 import pytest
 
 from meshd.scheduler.jobs.guarded.record import row_faults
+from meshd.scheduler.replication.leader import PROBES_MAX
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput
 from protocols.guard import AppendRows
@@ -12,18 +13,24 @@ from protocols.types import SECOND
 from tests.scheduler.replication.raft_member import (
     HELD,
     ROWS,
+    SEALED_KEY,
     Member,
     acknowledged,
+    acknowledgement,
     append,
     blob_named,
+    candidate,
     leader,
     register_row,
     sent,
+    vote,
 )
 
 ONE = register_row("one")
 TWO = register_row("two")
 THREE = register_row("three")
+PART = register_row("part", SEALED_KEY)
+LARGE = ONE | dict.fromkeys("xyz", bytes(60_000))
 
 
 def end_fetch(member: Member, name: str, *, is_stored: bool = True) -> RaftOutput:
@@ -117,3 +124,46 @@ def test_an_unreadable_register_is_refused(value):
     a = Member({"service": b""}, row_faults)
     output = a.receive("b", append(2, 6, {REGISTER_KEY: value}, base=5))
     assert (list(output.refused), output.rows, output.messages) == ([REGISTER_KEY], {}, [])
+
+
+def test_a_further_row_is_sent_only_when_it_is_replaced():
+    a = leader()
+    a.acknowledged_by("b")
+    for rows in (ONE | PART, TWO, THREE | register_row("next", SEALED_KEY)):
+        (delta,) = sent(a.propose(rows), AppendRows, "b")
+        assert {row.key: row.value for row in delta.rows} == rows
+        a.acknowledged_by("b")
+
+
+@pytest.mark.parametrize(("first", "second"), [("one", "part"), ("part", "one")])
+def test_a_state_waits_for_all_of_its_blobs(first, second):
+    a = Member()
+    a.receive("b", append(2, 6, ONE | PART, base=5))
+    assert acknowledged(end_fetch(a, first)) == [] and a.stored_rows == ROWS
+    assert a.raft.register.awaited == [blob_named(second)]
+    assert acknowledged(end_fetch(a, second)) == [(2, 6)]
+
+
+def test_a_new_leader_sends_a_large_register_only_to_a_follower_that_lacks_it():
+    a = candidate(rows=LARGE)
+    follower = Member(LARGE)
+    (probe,) = sent(a.receive("b", vote(3)), AppendRows, "b")
+    ((_, reply),) = follower.receive("c", probe).messages
+    (delta,) = sent(a.receive("b", reply), AppendRows)
+    assert probe.rows == delta.rows == () and a.receive("b", reply).messages == []
+    assert acknowledged(follower.receive("c", delta)) == [(3, 6)] and follower.stored_rows == LARGE
+    snapshot = sent(a.receive("c", acknowledgement((2, 4))), AppendRows)
+    assert {row.key: row.value for part in snapshot for row in part.rows} == LARGE
+
+
+@pytest.mark.parametrize("base", [(1, 5), (2, 4), (2, 6)])
+def test_a_delta_across_terms_needs_exactly_its_base(base):
+    delta = append(3, 7, {}, base_term=base[0], base=base[1])
+    ((_, reply),) = Member().receive("c", delta).messages
+    assert reply.behind and (reply.held_term, reply.held_version) == HELD
+
+
+def test_a_silent_follower_gets_probes_and_only_seldom_a_large_register():
+    a = leader(rows=LARGE)
+    expected = 2 * ([False] * PROBES_MAX + [True])
+    assert [bool(sent(a.time_out(), AppendRows, "b")[0].rows) for _ in expected] == expected
