@@ -16,6 +16,7 @@ from protocols.guard import TERM_MAX
 from tests.mutants.acceptance import blank_guardian_votes
 from tests.mutants.registry import planted
 from tests.mutants.replication import minority_commits
+from tests.scheduler.replication.raft_member import SEALED_KEY
 
 
 def old_rule(original):
@@ -107,6 +108,27 @@ def replacement_is_not_sent(original):
     return on_written
 
 
+def reused_slot_is_not_sent(original):
+    def on_written(self, rows, version):
+        skipped = {SEALED_KEY} & self.changed.keys()
+        original(self, {key: rows[key] for key in rows if key not in skipped}, version)
+
+    return on_written
+
+
+def first_blob_is_enough(original):
+    return lambda self, source, append, rows, blobs: original(self, source, append, rows, blobs[:1])
+
+
+def any_state_counts_as_inherited(original):
+    def append_messages(self, job, node, state, rows):
+        if 0 < self.followers[node].matched.term < state.term:
+            self.inherited = self.followers[node].matched
+        return original(self, job, node, state, rows)
+
+    return append_messages
+
+
 BUGS = {
     make.__name__: partial(planted, owner, name, make)
     for owner, name, make in (
@@ -126,6 +148,9 @@ BUGS = {
         (Register, "defer", blob_is_not_awaited),
         (RaftNode, "_write", uncommitted_register_is_read),
         (LeaderState, "on_written", replacement_is_not_sent),
+        (LeaderState, "on_written", reused_slot_is_not_sent),
+        (Register, "defer", first_blob_is_enough),
+        (LeaderState, "append_messages", any_state_counts_as_inherited),
     )
 }
 """A function that returns a context in which the bug is planted, by the name of each bug."""

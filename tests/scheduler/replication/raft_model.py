@@ -14,6 +14,7 @@ from copy import copy, deepcopy
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import combinations
+from string import ascii_lowercase
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -29,7 +30,9 @@ from meshd.scheduler.replication.state import NO_STATE, RaftOutput, StateVersion
 from protocols.guard import TERM_MAX, RaftMessage, RequestVote
 from protocols.types import HOUR, Cid, JobId, NodeId
 from tests.scheduler.replication.raft_member import (
+    SEALED_KEY,
     blob_named,
+    blobs_in,
     configured,
     register_row,
 )
@@ -89,6 +92,8 @@ class Bounds:
     """The rows that any leader may propose, with its own name as the value.
 
     To the register it appends its name instead, so that each value shows its whole history.
+    A sealed part is written together with the register, in which a capital letter marks it. It
+    reuses one slot, and names a blob of its own, as an updated program does.
     """
     resigning: str = ""
     """The nodes that may hand the lead over to a successor."""
@@ -117,7 +122,14 @@ class Read(NamedTuple):
     has_blob: bool
 
 
-Facts = frozenset[Led | Committed | Read]
+class Incomplete(NamedTuple):
+    """The fact that a node has stored a register, and so counts for it, but lacks a part of it."""
+
+    history: str
+    lack: str
+
+
+Facts = frozenset[Led | Committed | Read | Incomplete]
 
 
 def history_in(value: bytes | None) -> str:
@@ -200,6 +212,11 @@ class Guardian:
                 history = history_in(raft.register.committed) + self.name
                 self._keep_blobs({*self.blobs, blob_named(history)})
                 return raft.propose(register_row(history), NOW)
+            case ["propose", key] if key == SEALED_KEY:
+                history = history_in(raft.register.committed) + self.name.upper()
+                rows = register_row(history) | register_row(f"part {history}", key)
+                self._keep_blobs({*self.blobs, *blobs_in(rows)})
+                return raft.propose(rows, NOW)
             case ["propose", key]:
                 return raft.propose({key: self.name.encode()}, NOW)
             case ["invite", names]:
@@ -242,29 +259,37 @@ class Guardian:
             output = RaftOutput(output.rows).merge(raft.on_blobs_ready())
         written = self.disk | output.rows
         self.disk = {key: value for key, value in written.items() if value is not None}
-        values = (raft.register.committed, raft.rows.get(REGISTER_KEY))
-        self._keep_blobs({*self.blobs} & {*map(blob_of, values)})
+        deferred = raft.register.deferred
+        named = (*blobs_in(raft.rows), *(deferred.blobs if deferred else ()))
+        self._keep_blobs({*self.blobs} & {blob_of(raft.register.committed), *named})
         raft.election_at = 0
         for each in raft.followers.values():
             each.heard_at = each.since = each.timeout_ns = each.extra_ns = 0
             each.unanswered = each.settled = 0
             each.next_send_at = SUSPENDED
             each.sent = NO_STATE
+            each.probes = None
             each.is_quote_sent = True
         return [Sent(self.name, *each) for each in output.messages]
 
-    def facts(self) -> Iterator[Led | Committed | Read]:
+    def facts(self) -> Iterator[Led | Committed | Read | Incomplete]:
         raft = self.raft
         if raft.is_leader:
             yield Led(raft.hard_state.term, self.name)
         if raft.is_committed:
             held = FINAL if raft.is_job_ended else raft.hard_state.held
-            rows = dict(raft.rows)
+            rows = {key: value for key, value in raft.rows.items() if key != SEALED_KEY}
             history = history_in(rows.pop(REGISTER_KEY, None))
             rows |= {f"write {number}": name.encode() for number, name in enumerate(history)}
             yield Committed(held, frozenset(rows.items()))
         if value := raft.register.committed:
             yield Read(history_in(value), blob_of(value) in self.blobs)
+        history = history_in(self.disk.get(REGISTER_KEY))
+        part = self.disk.get(SEALED_KEY)
+        if history_in(part).removeprefix("part ") != history.rstrip(ascii_lowercase):
+            yield Incomplete(history, "its sealed part")
+        elif part and blob_of(part) not in self.blobs:
+            yield Incomplete(history, "the blob of its sealed part")
 
     def situations(self) -> set[str]:
         """Name what is remarkable about this state, to show that a search's bounds reach it."""
@@ -280,6 +305,7 @@ class Guardian:
             "joint": bool(state.before),
             "parts": bool(raft._partial.parts),
             "replacement": len(history_in(raft.register.committed)) > 1,
+            "reused slot": sum(map(str.isupper, history_in(raft.register.committed))) > 1,
             "starved": raft.register.is_starved,
             "handover": self.name != "a" and bool(raft.rows) and state.voice is None,
             "end": raft.is_job_ended,
@@ -410,4 +436,6 @@ def breach_in(facts: Facts) -> str | None:
     for read, later in combinations(reads, 2):
         if not later.history.startswith(read.history):
             return f"the registers {read.history} and {later.history} are both read"
+    if incomplete := min((fact for fact in facts if isinstance(fact, Incomplete)), default=None):
+        return f"the register {incomplete.history} is stored without {incomplete.lack}"
     return None

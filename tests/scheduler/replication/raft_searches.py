@@ -3,7 +3,8 @@
 CI runs the small searches as tests, and `make long` runs the large ones with this command.
 
 Between them, the searches cover lost, repeated and late messages, restarts, one wiped disk,
-learners, joint consensus, states in several parts, a register with slow blobs, and a handover.
+learners, joint consensus, states in several parts, a register with slow blobs and sealed parts,
+and a handover.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from tests.scheduler.replication.raft_bugs import BUGS
+from tests.scheduler.replication.raft_member import SEALED_KEY
 from tests.scheduler.replication.raft_model import Bounds, RaftModel
 
 FORMED = (("abc", "timer"), ("abc", "timer"))
@@ -31,6 +33,9 @@ REPLACED = (
     ("bd", "propose result"),
 )
 """An opening in which b takes over, replaces a by d, and commits a row that c misses."""
+
+SEALED = (*FORMED, ("a", f"propose {SEALED_KEY}"))
+"""An opening in which a writes the register with a sealed part, which nobody has received yet."""
 
 SMALL = {
     "wipe": Bounds(wipes=1, candidates="b", faulty="c"),
@@ -71,6 +76,8 @@ SMALL = {
         faulty="c",
         candidates="b",
     ),
+    "sealed": Bounds(opening=SEALED, keys=(SEALED_KEY,), faulty="", candidates="b"),
+    "inherited": Bounds(opening=SEALED, keys=(), has_parts=True, faulty="", candidates="b"),
     "handover": Bounds(opening=FORMED, resigning="a", versions=2),
 }
 """The searches that take a few seconds at most, by name."""
@@ -89,6 +96,11 @@ LARGE = {
     "register-wipe": replace(SMALL["register"], wipes=1),
     "register-restart": replace(SMALL["register"], restarts=1, faulty="ab"),
     "register-late": replace(SMALL["register"], late=1, faulty=""),
+    "sealed-turns": replace(SMALL["sealed"], keys=("register",), versions=4),
+    "sealed-wipe": replace(SMALL["sealed"], wipes=1, faulty="c"),
+    "sealed-restart": replace(SMALL["sealed"], restarts=1, faulty="ab"),
+    "sealed-parts": replace(SMALL["inherited"], keys=(SEALED_KEY,)),
+    "inherited-late": replace(SMALL["inherited"], late=1),
 }
 """The searches of `make long`, by name."""
 

@@ -18,6 +18,8 @@ SITUATIONS = {
     "learner": {"learner"},
     "joint": {"joint"},
     "register": {"replacement", "starved"},
+    "sealed": {"reused slot"},
+    "inherited": {"parts"},
     "handover": {"handover"},
 }
 """What each search must reach besides a takeover, so that its bounds do not make it trivial."""
@@ -32,6 +34,9 @@ FOUND_BY = {
     "blob_is_not_awaited": ("register",),
     "uncommitted_register_is_read": ("register",),
     "replacement_is_not_sent": ("register",),
+    "reused_slot_is_not_sent": ("sealed",),
+    "first_blob_is_enough": ("sealed",),
+    "any_state_counts_as_inherited": ("inherited",),
 }
 """The searches that must find each bug. For the other bugs it is the search `wipe`."""
 
