@@ -38,8 +38,20 @@ REPORTED_TENURES_MAX = 256
 REPORTED_TURNS_MAX = 64
 """Maximum number of turns in one node's reply to a call for a service's logs."""
 
+STARTED_MAX = 128
+"""Maximum number of services of one origin in a reply."""
+
 REQUEST_ID_MAX = 64
 """Maximum length of the id of a request to a service, in characters."""
+
+UNGUARDED_MARK = "@"
+"""The suffix with which a node advertises the name of a service that has no guardians."""
+
+EVERY_MIN_S = 0.1
+"""Minimum interval between the turns (periodic runs) of a service."""
+
+_CENTURY_S = 36_525 * 86_400
+"""Longest interval between the turns of a service, so that their times fit in 64 bits."""
 
 
 class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-call"):
@@ -69,6 +81,8 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     """The version of the program that an "update" replaces, as in a compare-and-swap."""
     every_ns: Nanoseconds = 0
     """The interval between turns after an "update"."""
+    origin: Node_ | None = None
+    """A node whose services a "find" asks for, whatever their names are."""
 
 
 class NamedNode(msgspec.Struct, frozen=True, array_like=True):
@@ -107,7 +121,7 @@ class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
     """The committed state of a service and its health, as far as one node knows them."""
 
     group: Job_
-    """The service's identity, or its name if it has no guardians."""
+    """The service's identity. In a node's own list, one without guardians has only its name."""
     role: Literal["leader", "guardian", "observer"]
     """The part of the reporting node. A leader without a majority reports as a guardian."""
     kind: Code
@@ -177,7 +191,17 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     logs: Annotated[tuple[ReportedTurn, ...], Meta(max_length=REPORTED_TURNS_MAX)] = ()
     spec: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] = b""
     """The encoded `JobSpec` of a turn, for "program"."""
+    started: Annotated[tuple[Job_, ...], Meta(max_length=STARTED_MAX)] | None = None
+    """The services that the call's `origin` has started, or None if it was not read."""
 
 
 ServiceMessage: TypeAlias = ServiceCall | ServiceReply
 """Any message on the port `SERVICE_CALL_PORT`."""
+
+
+def interval_fault(every_s: float) -> str:
+    """Return why a service cannot have this interval between its turns, or "" if it can."""
+    if EVERY_MIN_S <= every_s <= _CENTURY_S:
+        return ""
+    bound = "most 100 years" if every_s > _CENTURY_S else f"least {EVERY_MIN_S:g} s"
+    return f"the interval between a service's turns must be at {bound}"

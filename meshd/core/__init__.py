@@ -258,6 +258,7 @@ Effect: TypeAlias = (
     | JobCancelled
     | JobForgotten
     | ProblemsFound
+    | ServiceUpdateWanted
     | Signal
 )
 """Any output of a machine: an action for the driver, a notification or a signal."""

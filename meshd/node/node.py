@@ -306,7 +306,9 @@ class Node:
         context = self.context
         self.services = Services(context, self.scheduler, self.trust)
         self.guarded = GuardedServices(context, self.scheduler, self.trust)
-        self.service_calls = ServiceCalls(context, self.trust, self.guarded)
+        self.service_calls = ServiceCalls(
+            context, self.scheduler, self.trust, self.services, self.guarded
+        )
         self.standing = StandingOrigin(context, self.trust, self.config.result_retention)
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs

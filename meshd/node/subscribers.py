@@ -196,6 +196,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
         Part.SCHEDULER,
         Part.SERVICES,
         Part.GUARDED_SERVICES,
+        Part.SERVICE_CALLS,
         Part.ROLL_CALLS,
         Part.SKY,
         Part.PUBLICATIONS,
@@ -422,7 +423,7 @@ SUBSCRIBERS: dict[Topic, tuple[Part, ...]] = {
     ZonesWanted: (Part.ROLL_CALLS,),
     RollCallModelled: (Part.ROLL_CALLS,),
     # Services and standing jobs.
-    ServiceWanted: (Part.SERVICES, Part.GUARDED_SERVICES),
+    ServiceWanted: (Part.SERVICES, Part.GUARDED_SERVICES, Part.SERVICE_CALLS),
     ServiceRequested: (Part.SERVICES,),
     ServiceUpdateWanted: (Part.SERVICES,),
     ServiceCalled: (Part.SERVICE_CALLS,),

@@ -10,12 +10,13 @@ from msgspec import inspect as types
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
 from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.guarded.record import DEFINITION_KEY, read_definition, read_state
 from meshd.scheduler.replication.register import REGISTER_KEY
 from protocols.guard import AppendRows, RaftMessage, Row
-from protocols.service import SERVICE_CALL_PORT, ServiceCall, ServiceReply
+from protocols.service import SERVICE_CALL_PORT, ReportedTurn, ServiceCall, ServiceReply
 from protocols.types import SECOND
 from tests.odd_peers.scene import (
     alterations_in,
@@ -49,7 +50,9 @@ def world():
     restart_all(world)
 
 
-@pytest.mark.parametrize("verb", ["find", "show", "ask", "stop", "discard"])
+@pytest.mark.parametrize(
+    "verb", ["find", "show", "ask", "stop", "discard", "logs", "program", "keep"]
+)
 def test_no_altered_call_ends_a_node(world, verb):
     call = ServiceCall(7, verb, groups(world)["a"].id, "id", "text")
     for index, data in enumerate(variants_of(world, call, skipped=".verb = '")):
@@ -61,11 +64,32 @@ def test_no_altered_call_ends_a_node(world, verb):
     assert (group.is_stopped, group.committed.turn > 1) == (verb == "stop", verb == "ask")
 
 
-@pytest.mark.parametrize("verb", ["show", "ask"])
+@pytest.mark.parametrize("has_guardians", [True, False])
+def test_no_altered_update_ends_a_node(world, has_guardians):
+    group = groups(world)["a"]
+    spec = group.definition.spec
+    begin_request(world, "a", StartService("alone", encode(spec), 600.0))
+    world.run_for(SECOND)
+    node = world.node("a")
+    service = node.guarded.led(group.id) if has_guardians else node.services.view()[0]
+    address = group.id if has_guardians else "alone"
+    call = ServiceCall(7, "update", address, "id", spec=encode(spec), every_ns=600 * SECOND)
+    for data in variants_of(world, call, skipped=".verb = '"):
+        send_payload(world, "c", "a", SERVICE_CALL_PORT, data)
+    for index, data in enumerate(variants_of(world, spec)):
+        world.run_while(lambda: service.update or group.is_committing, world.now + 5 * SECOND)
+        odd = replace(call, request=str(index), spec=data, version=service.row.version or 0)
+        send_payload(world, "c", "a", SERVICE_CALL_PORT, encode(odd))
+    assert service.row.version > 1
+
+
+@pytest.mark.parametrize("verb", ["show", "ask", "logs", "state"])
 def test_no_altered_reply_ends_a_caller(world, verb):
     status = world.node("a").service_calls.status(groups(world)["a"], world.now)
     placeholder = 123_456_789
     reply = ServiceReply(placeholder, services=(status,), turn=1, state=status.state, head=b"x")
+    turn = ReportedTurn(1, 1, status.host, "", 1, is_trial=False, stderr="x")
+    reply = replace(reply, is_extended=True, logs=(turn,))
     calls = world.node("d").service_calls
     outcomes = set()
     for name in "abc":
@@ -76,7 +100,7 @@ def test_no_altered_reply_ends_a_caller(world, verb):
         for _ in ("search", "call"):
             numbered = data.replace(encode(placeholder), encode(calls._last_number))
             send_payload(world, "a", "d", SERVICE_CALL_PORT, numbered)
-        world.run_while(lambda answers=answers: not answers, world.now + 10 * SECOND)
+        world.run_while(lambda answers=answers: not answers, world.now + 20 * SECOND)
         outcomes.add(getattr(answers[0], "code", "answered"))
     assert outcomes >= {"answered", "no-quorum"} and "internal" not in outcomes
 

@@ -1,33 +1,48 @@
-"""The request that shows, asks or stops a service with guardians, at any node.
+"""The request that reads, asks, updates or stops a service.
 
-A change is sent only to a leader that has just reported a majority. A side without one can thus
-refuse with the certainty that nothing has happened. Once a copy of the call has gone unanswered,
-only committed state can decide it, and without that its outcome is unknown.
+It works at any node, except that a service without guardians is asked and stopped only at its home.
 """
 
 from __future__ import annotations
 
 import re
 
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.core import BlobsHeld, OwnerKind
+from meshd.core.operator_requests import AskService, StopService
 from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported
-from meshd.node.requests.context import RequestContext
+from meshd.node.requests import services
+from meshd.node.requests.context import CallContext, EventClock, RequestContext
+from meshd.node.requests.job_admission import decode_spec
 from meshd.node.requests.job_ownership import check_own
 from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.service_exchange import ServiceExchange
 from meshd.node.requests.service_search import (
-    ROUND_S,
     SURVEY_S,
     Countdown,
     ServiceSearch,
     address_of,
+    advertisers_of,
     is_live,
 )
 from meshd.node.requests.services import unknown_service
-from meshd.scheduler.jobs.guarded.record import REQUEST_IDS_MAX
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.guarded.calls import check_program_size, with_limitation
+from meshd.scheduler.jobs.guarded.replies import describe_end
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
-from protocols.bounds import TEXT_MAX
+from meshd.scheduler.jobs.service_state import Service
+from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX, TEXT_MAX
 from protocols.errors import InputError, MeshError
-from protocols.service import REQUEST_ID_MAX, ServiceCall, ServiceReply, ServiceStatus
-from protocols.types import NodeId
+from protocols.service import (
+    HEAD_BYTES_MAX,
+    REQUEST_ID_MAX,
+    ServiceCall,
+    ServiceReply,
+    ServiceStatus,
+)
+from protocols.types import SECOND
 
 CALL_WAIT_S_MAX = 3_600
 """Maximum time, in seconds, for which a request waits for a service with guardians."""
@@ -40,41 +55,47 @@ _FORCE = "; if they are lost for good, --force deletes what is left of the servi
 
 
 def call_service(context: RequestContext, request: CallService) -> Procedure[ServiceReported]:
-    """Find a service's guardians, check that it is the caller's, and make the call."""
-    if fault := _fault(request):
-        raise InputError("bad-request", fault)
+    """Find a service, check that it is the caller's, and make the call."""
+    own = context.node.service_calls.unguarded(request.address)
+    if is_local := not services.may_have_guardians(context, request.address):
+        services.find_service(context, request.address)
+    if own and not own.row.stopped and request.verb == "ask":  # The limits of calls do not apply.
+        request = replace(request, wait_s=min(max(0.0, request.wait_s), DEADLINE_S_MAX))
+    else:
+        _check(request)
     timeout = Countdown(context, request.wait_s)
+    is_change = request.verb in ("ask", "stop", "update")
     search = ServiceSearch.from_address(context, request.address)
+    search.seeks_homes = own is None and request.verb not in ("ask", "stop")
     yield from search.survey(min(SURVEY_S, request.wait_s))
-    while request.verb != "show" and not search.found() and search.silent() and timeout.left_s:
+    while is_change and not search.found() and search.silent() and timeout.left_s:
         yield from search.round(timeout)
-    status = _choose(context, search)
-    warnings = search.warnings() if status.is_stopped else []
-    if warnings and request.verb != "show":
+    status = _choose(context, search, is_local=is_local)
+    warnings = search.warnings() if status.is_stopped or status.home else []
+    is_ended = status.code == "revoked" and request.verb != "stop"
+    if warnings and is_change and status.is_stopped and not is_ended:
         advice = f"try again later, or name the stopped one: {status.group}"
         raise MeshError("no-quorum", f"{warnings[0]}; {advice}")
     search.service = status.group  # No retry may reach a later service of the same name.
-    call = _Call(context, search, request)
-    reply = yield from (call.read() if request.verb == "show" else call.commit(timeout))
-    if reply is None and request.force and search.reporters(status):
-        return (yield from _discard(context, search))
-    if reply is None:
-        raise _no_quorum(search, _FORCE if request.verb == "stop" and not request.force else "")
-    if reply.code:
-        raise MeshError(reply.code, reply.message)
-    status = reply.services[0] if reply.services else search.found()[0][1]
-    address = address_of(context, status)
-    return ServiceReported(
-        status, address, reply.turn, reply.state, reply.head, warnings=tuple(warnings)
+    report = yield from _VERBS[request.verb](
+        context, ServiceExchange(context, search, timeout), request
     )
+    return replace(report, warnings=(*warnings, *report.warnings))
+
+
+def _check(request: CallService) -> None:
+    if fault := _fault(request):
+        raise InputError("bad-request", fault)
 
 
 def _fault(request: CallService) -> str:
     """Return why a request is invalid, or "" if it is not."""
     if not 0 < request.wait_s <= CALL_WAIT_S_MAX:
         return f"the time to wait for a service must be above 0 and at most {CALL_WAIT_S_MAX:,} s"
-    if request.verb == "ask" and not _REQUEST_ID.fullmatch(request.id):
+    if request.verb in ("ask", "update") and not _REQUEST_ID.fullmatch(request.id):
         return f"a request's id must be 1 to {REQUEST_ID_MAX} ASCII characters without spaces"
+    if not 0 <= (request.version or 0) <= COUNT_MAX:
+        return f"no program has the version {request.version}"
     if request.force and request.verb != "stop":
         return "only the stop of a service can be forced"
     if len(request.text) > TEXT_MAX:
@@ -82,103 +103,228 @@ def _fault(request: CallService) -> str:
     return ""
 
 
-def _choose(context: RequestContext, search: ServiceSearch) -> ServiceStatus:
+def _choose(context: RequestContext, search: ServiceSearch, *, is_local: bool) -> ServiceStatus:
     """Return the one service that a search has found, if the caller may use it."""
     name = search.service
     found = [status for _, status in search.found()]
     if not found and search.silent():
+        if not advertisers_of(context, name) and services.homes_of(context, name):
+            raise unknown_service(context, name)
         raise _no_quorum(search)
     if not found and OTHER_OPERATOR in search.codes.values():
         message = f"only another operator's nodes may have a service {name!r}"
         raise MeshError(OTHER_OPERATOR, f"{message}; use a daemon of that operator")
     if not found:
         raise unknown_service(context, name)
-    live = [each for each in found if is_live(each) and context.caller.sees(each.user)]
+    live = [each for each in found if search.may_run(each) and context.caller.sees(each.user)]
     if len(live) > 1:
-        identities = " or ".join(each.group for each in live)
+        identities = " or ".join(map(_describe_namesake, live))
         message = f"{name} was started at nodes that did not know of each other"
         raise InputError("ambiguous-service", f"{message}; name one service: {identities}")
     status = (live or found)[0]
-    check_own(context, name, status.user, "service")
+    # The daemon has checked a local name, and alone knows the user of an early release's service.
+    if status.user or not is_local:
+        check_own(context, name, status.user, "service")
     return status
 
 
-class _Call:
-    """One call to the service on which a search has settled, with its retransmissions."""
+def _describe_namesake(status: ServiceStatus) -> str:
+    if status.home:
+        return f"{status.group} (at {status.home.name}, without guardians)"
+    if is_live(status):
+        return status.group
+    return f"{status.group} (out of reach; if it is lost for good, stop it with --force)"
 
-    def __init__(
-        self, context: RequestContext, search: ServiceSearch, request: CallService
-    ) -> None:
-        self._context = context
-        self._calls = context.node.service_calls
-        self._search = search
-        self._request = request
-        self._message: ServiceCall | None = None
 
-    def read(self) -> Procedure[ServiceReply]:
-        """Get the details from the best informed guardian, or make do with the search's status."""
-        node, status = self._search.found()[0]
-        for _ in range(round(SURVEY_S / ROUND_S)):
-            if node and status.role != "observer":
-                reply = yield from self._send(node, status, ROUND_S)
-                if reply and not reply.code:
-                    return reply
-        return ServiceReply(0, turn=status.turn, state=status.state)
+def _show(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    """Get the details from the best informed guardian, or make do with the search's status."""
+    status = exchange.status
+    reply = None
+    if status.role != "observer":
+        reply = yield from exchange.read(ServiceCall(0, "show", status.group))
+    if reply is None or reply.code:
+        reply = ServiceReply(0, turn=status.turn, state=status.state)
+    return _report(context, exchange, reply)
 
-    def commit(self, timeout: Countdown) -> Procedure[ServiceReply | None]:
-        """Send the call to each leader in turn. Return None if none has taken it in time."""
-        is_in_doubt = False
-        pause = Countdown(self._context, min(ROUND_S, timeout.left_s))
-        while timeout.left_s and not self._final_reply():
-            node, status = self._search.found()[0]
-            if node and status.is_current:
-                reply = yield from self._send(node, status, min(ROUND_S, timeout.left_s))
-                is_in_doubt |= reply is None
-                if reply and not is_in_doubt and reply.code != "no-quorum":
-                    return reply
-            if not (yield WaitUntil(self._final_reply, pause.left_s)) and timeout.left_s:
-                pause = Countdown(self._context, min(ROUND_S, timeout.left_s))
-                yield from self._search.round(timeout)
-        if is_in_doubt and not self._final_reply():
-            raise self._unknown_outcome()
-        return self._final_reply()
 
-    def _send(
-        self, node: NodeId, status: ServiceStatus, wait_s: float
-    ) -> Procedure[ServiceReply | None]:
-        """Send one copy of the call, and return the node's reply if it comes in time."""
-        request = self._request
-        number = self._calls.next_number(self._context.clock.now())
-        message = self._message = self._message or ServiceCall(
-            number, request.verb, status.group, request.id, request.text, status.turn
-        )
-        yield ServiceCalled((node,), message)
-        yield WaitUntil(lambda: node in self._calls.replies_to(message), wait_s)
-        return self._calls.replies_to(message).get(node)
+def _program(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    reply = yield from exchange.read(ServiceCall(0, "program", exchange.status.group))
+    return _report(context, exchange, reply)
 
-    def _final_reply(self) -> ServiceReply | None:
-        replies = self._calls.replies_to(self._message).values() if self._message else ()
-        return next((reply for reply in replies if reply.is_final), None)
 
-    def _unknown_outcome(self) -> MeshError:
-        request = self._request
-        status = self._search.found()[0][1]
-        why = f" ({status.message})" if status.message else ""
-        advice = f"repeat it at any node, for {address_of(self._context, status)}"
-        if request.verb == "ask":
-            advice += f" with the id {request.id}, before {REQUEST_IDS_MAX} others are processed"
-        return MeshError(
-            "outcome-unknown",
-            f"{status.name} did not answer within {request.wait_s:g} s{why}, but the request may "
-            f"still take effect; {advice}",
-        )
+def _state(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    """Fetch the newest state in reach, and give its age unless a leader is still renewing it."""
+    reply = yield from exchange.read(
+        ServiceCall(0, "show", exchange.status.group, wants_state=True)
+    )
+    report = _report(context, exchange, reply)
+    status = report.status
+    if report.state is None:
+        raise MeshError("blob-missing", f"{status.name} has no state, because no turn has ended")
+    if not (yield from exchange.fetch(report.state)):
+        message = f"the state of {status.name} could not be fetched"
+        raise MeshError("blob-missing", f"{message}; check this daemon's disk, or try another")
+    if status.is_current and not status.is_stopped:
+        return report
+    age_s = max(0, context.clock.now() - status.stored_at) // SECOND
+    age = f"{age_s:,} s old ({format_time(status.stored_at)})" if status.stored_at else "undated"
+    dated = f"this state of turn {status.turn} is {age}"
+    if status.is_current:
+        return _warned(report, f"{status.name} has stopped; {dated}")
+    doubt = "that turn may not have been committed, and there may be later ones"
+    return _warned(report, f"{status.name} has no leader in reach; {dated}; {doubt}")
+
+
+def _logs(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    """Merge the logs of all guardians, each of which has those of the turns that it has led."""
+    search = exchange.search
+    if not exchange.status.home:
+        yield from search.round(exchange.timeout, awaits_all=True)
+    source, status = search.found()[0]
+    if source and status.leader and source not in search.extended:
+        raise exchange.outdated(source, "keep a log")
+    nodes = [node for node in search.reporters(status) if node in search.extended]
+    replies = yield from exchange.gather(ServiceCall(0, "logs", status.group), nodes)
+    if not replies:
+        raise _no_quorum(search)
+    turns = dict.fromkeys(turn for node in sorted(replies) for turn in replies[node].logs)
+    report = _report(context, exchange, ServiceReply(0, turn=status.turn, state=status.state))
+    report = replace(report, logs=tuple(sorted(turns, key=lambda each: (each.turn, each.at))))
+    silent = search.names_of(node for node in (*nodes, *search.silent()) if node not in replies)
+    return _warned(report, f"turns may be missing: no answer from {silent}") if silent else report
+
+
+def _ask(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    """Have a turn process a request, and return its answer or say why there is none."""
+    call = ServiceCall(0, "ask", exchange.status.group, request.id, request.text)
+    call = replace(call, is_anonymous=request.is_anonymous, wants_state=request.wants_state)
+    if own := context.node.service_calls.unguarded(call.service):
+        yield from _await_turn(context, own, request)
+        reply = yield from exchange.read(call)
+        if reply is None or not reply.is_final:
+            message = f"the answer of {own.name} could not be read; check its state"
+            raise MeshError("outcome-unknown", message)
+    else:
+        _check(request)
+        reply = yield from exchange.commit(call)
+    report = _report(context, exchange, reply)
+    if report.answer is not None:
+        return report
+    applied = f"the request was applied in turn {report.turn} of {report.status.name}"
+    if report.state is None or report.head is None:
+        report = replace(report, is_forgotten=True)
+        return _warned(report, f"{applied}, but its answer is no longer kept")
+    if request.wants_state and report.is_cut and not (yield from exchange.fetch(report.state)):
+        return _warned(report, f"{applied}, but only {HEAD_BYTES_MAX:,} bytes of its state arrived")
+    return report
+
+
+def _await_turn(context: RequestContext, service: Service, request: CallService) -> Procedure[None]:
+    """Queue a request at this node's service without guardians, and wait for its outcome."""
+    name = service.name
+    if not request.is_anonymous:
+        message = f"{name} has no guardians, so it cannot recognise a repeated request"
+        raise InputError("bad-request", f"{message}; omit the id, or run it with --guardians 3")
+    yield from services.ask(context, AskService(name, request.id, request.text))
+    if not (yield WaitUntil(lambda: request.id in service.outcomes, request.wait_s)):
+        why = services.local_status(context, service).message
+        message = f"{name} did not answer within {request.wait_s:g} s"
+        message += " (the request may still be processed)"
+        raise MeshError("time-out", f"{message}: {why}" if why else message)
+
+
+def _update(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    """Admit a new program as a start would, and have the leader try it and commit it."""
+    context.facts.check_store()
+    present = yield from _program(context, exchange, request)
+    status = present.status
+    # The leader has the blobs that both programs share, so this node need not have them.
+    shared = decode_spec(present.spec).cids
+    missing = tuple(cid for cid in context.facts.missing_blobs if cid not in shared)
+    facts = replace(context.facts, missing_blobs=missing)
+    admitting = CallContext(context.node, EventClock(context.clock.now()), context.caller, facts)
+    every_s = status.every_ns / SECOND if request.every_s is None else request.every_s
+    spec, warnings = services.admit_turn(admitting, request.spec, every_s)
+    call = ServiceCall(0, "update", status.group, request.id, spec=msgpack.encode(spec))
+    version = status.version if request.version is None else request.version
+    call = replace(call, version=version, every_ns=round(every_s * SECOND))
+    check_program_size(call.spec)
+    key = ("update", request.id)
+    yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
+    reply = yield from exchange.commit(call)
+    yield BlobsHeld(OwnerKind.DOWNLOAD, key, ())
+    return _warned(_report(context, exchange, reply), *warnings)
+
+
+def _stop(
+    context: RequestContext, exchange: ServiceExchange, request: CallService
+) -> Procedure[ServiceReported]:
+    if own := context.node.service_calls.unguarded(exchange.status.group):
+        yield from services.stop(context, StopService(own.name))
+        return (yield from _show(context, exchange, request))
+    reply = yield from exchange.commit(ServiceCall(0, "stop", exchange.status.group))
+    if reply is not None:
+        return _report(context, exchange, reply)
+    if not request.force:
+        raise _no_quorum(exchange.search, _FORCE)
+    return (yield from _discard(context, exchange.search))
+
+
+_VERBS = {
+    "show": _show,
+    "program": _program,
+    "state": _state,
+    "logs": _logs,
+    "ask": _ask,
+    "update": _update,
+    "stop": _stop,
+}
+"""The procedure for each verb of `CallService`, which runs once the service has been found."""
+
+
+def _report(
+    context: RequestContext, exchange: ServiceExchange, reply: ServiceReply | None
+) -> ServiceReported:
+    """Return the result that a reply stands for, or raise its error or that for a missing one."""
+    search = exchange.search
+    source, status = search.found()[0]
+    if status.code == "revoked" and (reply is None or reply.code == "not-running"):
+        raise MeshError("not-running", describe_end(status.name, status.code))
+    if reply is None:
+        raise _no_quorum(search)
+    if reply.code:
+        raise MeshError(reply.code, reply.message)
+    status = reply.services[0] if reply.services else status
+    if source and source not in search.extended and status.role != "observer":
+        status = with_limitation(status, [search.names_of([source])])
+    is_cut = reply.is_cut if reply.is_extended else len(reply.head or b"") == HEAD_BYTES_MAX
+    address = address_of(context, status)
+    return ServiceReported(
+        status, address, reply.turn, reply.state, reply.head, is_cut, reply.answer, spec=reply.spec
+    )
+
+
+def _warned(report: ServiceReported, *warnings: str) -> ServiceReported:
+    return replace(report, warnings=warnings)
 
 
 def _discard(context: RequestContext, search: ServiceSearch) -> Procedure[ServiceReported]:
     """Have the nodes that have answered a search forget its service, and report which did."""
     calls = context.node.service_calls
     status = search.found()[0][1]
-    nodes = search.reporters(status)
+    nodes = search.reporters(status) or [context.me]
     call = ServiceCall(calls.next_number(context.clock.now()), "discard", status.group)
     yield ServiceCalled(tuple(dict.fromkeys((context.me, *nodes))), call)
     yield WaitUntil(lambda: calls.replies_to(call).keys() >= set(nodes), SURVEY_S)

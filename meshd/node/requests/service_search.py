@@ -18,7 +18,7 @@ from meshd.node.requests.procedure import Procedure, WaitUntil
 from protocols.errors import InputError
 from protocols.features import may_know_service
 from protocols.forward import site_address
-from protocols.service import NamedNode, ServiceCall, ServiceStatus
+from protocols.service import UNGUARDED_MARK, NamedNode, ServiceCall, ServiceReply, ServiceStatus
 from protocols.types import SECOND, JobId, NodeId
 
 ROUND_S = 1.0
@@ -39,14 +39,14 @@ class Countdown:
 
     def __init__(self, context: RequestContext, seconds: float) -> None:
         self._context = context
-        self._seconds = seconds
+        self.seconds = seconds
         self._began_at = context.node.router.steady.read(context.clock.now())
 
     @property
     def left_s(self) -> float:
         router = self._context.node.router
         passed_ns = router.steady.read(self._context.clock.now()) - self._began_at
-        return max(0.0, self._seconds - passed_ns / router.pace.stretch(SECOND))
+        return max(0.0, self.seconds - passed_ns / router.pace.stretch(SECOND))
 
 
 class ServiceSearch:
@@ -58,6 +58,10 @@ class ServiceSearch:
         self._directory = context.node.router.directory
         self.service = JobId(service)
         """The name that is sought, or an identity."""
+        self.seeks_homes = False
+        """Whether the services that other nodes run without guardians are sought too."""
+        self.extended: set[NodeId] = set()
+        """The nodes that have replied that they understand every verb."""
         self._sites = tuple(sites)
         self._call: ServiceCall | None = None
         self._asked: list[NodeId] = []
@@ -92,9 +96,26 @@ class ServiceSearch:
         """Return the nodes that have answered that they know a service."""
         return [node for node, group in self._reports if node and group == status.group]
 
+    def best_guardian(self) -> tuple[NodeId, ServiceStatus] | None:
+        """Return the best informed node that has the record of the identity that is sought."""
+        reports = (
+            (node, status)
+            for (node, group), status in self._reports.items()
+            if node and group == self.service and status.role != "observer"
+        )
+        return max(reports, key=lambda each: freshness(each[1]), default=None)
+
+    def may_run(self, status: ServiceStatus) -> bool:
+        """Return whether a service runs, or did so when its guardians were last heard of."""
+        if status.is_stopped or status.code == "revoked":
+            return False
+        others = {self._address_of(each) for each in status.guardians} - {self._context.me}
+        return is_live(status) or (bool(others) and others.isdisjoint(self.codes))
+
     def silent(self) -> list[NodeId]:
-        """Return the nodes that were asked and have never replied."""
-        return [node for node in self._asked if node not in self.codes]
+        """Return the nodes that were asked and have never replied, except revoked ones."""
+        is_revoked = self._context.node.trust.is_revoked
+        return [node for node in self._asked if node not in self.codes and not is_revoked(node)]
 
     def names_of(self, nodes: Iterable[NodeId]) -> str:
         return some_names(sorted(set(map(self._directory.name_of, nodes))), 5)
@@ -119,11 +140,11 @@ class ServiceSearch:
         countdown = Countdown(self._context, within_s)
         while True:
             yield from self.round(countdown)
-            has_leader = any(status.role == "leader" for _, status in self.found())
+            has_leader = any(status.leader for _, status in self.found())
             if has_leader or self._is_settled() or not self.silent() or not countdown.left_s:
                 return
 
-    def round(self, timeout: Countdown) -> Procedure[None]:
+    def round(self, timeout: Countdown, *, awaits_all: bool = False) -> Procedure[None]:
         """Ask each candidate once, and wait until the replies suffice or the round is over."""
         countdown = Countdown(self._context, min(ROUND_S, timeout.left_s))
         number = self._calls.next_number(self._context.clock.now())
@@ -132,27 +153,39 @@ class ServiceSearch:
         for key, status in self._reports.items():
             if status.is_current:  # Its source may have died or lost the lead since.
                 self._reports[key] = replace(status, role="observer")
-        advertisers = advertisers_of(self._context, self.service.partition("@")[0])
+        name = self.service.partition("@")[0]
+        advertisers = advertisers_of(self._context, name)
+        if self.seeks_homes:
+            advertisers += advertisers_of(self._context, name + UNGUARDED_MARK)
         while True:
             if nodes := self._unasked(advertisers):
                 self._asked += nodes
                 yield ServiceCalled(nodes, call)
             replies = dict(self._calls.replies_to(call))
             for node in filter(replies.__contains__, self._asked):
-                self.codes[node] = replies[node].code
-                self._reports |= {(node, each.group): each for each in replies[node].services}
-            if self._is_settled():
+                self._record(node, replies[node])
+            if self._is_settled() and not awaits_all:
                 return
             if not self._unasked(advertisers):
                 if replies.keys() >= set(self._asked) or not countdown.left_s:
                     return
                 yield self._wait_for_more(call, len(replies), countdown)
 
+    def _record(self, node: NodeId, reply: ServiceReply) -> None:
+        self.codes[node] = reply.code
+        if reply.is_extended:
+            self.extended.add(node)
+        for status in reply.services:
+            if not status.home or self.seeks_homes or node == self._context.me:
+                self._reports[node, status.group] = status
+
     def _wait_for_more(self, call: ServiceCall, count: int, countdown: Countdown) -> WaitUntil:
         return WaitUntil(lambda: len(self._calls.replies_to(call)) > count, countdown.left_s)
 
     def _is_settled(self) -> bool:
         found = self.found()
+        if sum(self.may_run(status) for _, status in found) > 1:
+            return False  # Another reply may show that one of them has stopped.
         is_current = bool(found) and found[0][1].is_current
         return is_current and all(map(self._directory.is_gone, self._rivals()))
 
@@ -184,7 +217,7 @@ def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
 def address_of(context: RequestContext, status: ServiceStatus) -> str:
     """Return the text by which any node finds a service. In a lattice, it lists the guardians."""
     geometry = context.node.router.geometry
-    sites = geometry.locators(each.site for each in status.guardians)
+    sites = geometry.locators(each.site for each in (*status.guardians, status.home) if each)
     listed = ",".join(geometry.names[site] for site in sites)
     return f"{status.group}:{listed}" if listed else status.group
 

@@ -7,14 +7,14 @@ from dataclasses import replace
 
 import msgspec
 
+from meshd.base.names import some_names
 from meshd.core import ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.core.answers import RequestResult
 from meshd.core.operator_requests import AskService, StartService, StartStanding, StopService
 from meshd.core.service_calls import ServiceReported
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import (
-    admit,
-    check_node_sizes,
+    admit_service,
     decode_spec,
     retirement_warnings,
 )
@@ -28,25 +28,19 @@ from meshd.node.requests.service_search import (
     is_live,
 )
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.record import turn_fault
+from meshd.scheduler.jobs.guarded.replies import describe_end
 from meshd.scheduler.jobs.service_status import status_of
 from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
-from protocols.service import ServiceStatus
-from protocols.types import SECOND
-
-EVERY_MIN_S = 0.1
-"""Minimum interval between the turns (periodic runs) of a service."""
+from protocols.service import UNGUARDED_MARK, ServiceStatus, interval_fault
+from protocols.types import SECOND, NodeId
 
 FORMATION_S = 10.0
 """Time for which the start of a service waits for its guardians, before it warns."""
 
 GOSSIP_S = 2.0
 """Time in which a new service's name spreads over a dozen hops. Its start is answered after it."""
-
-_CENTURY_S = 36_525 * 86_400
-"""Longest interval between the turns of a service, so that their times fit in 64 bits."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
 """Pattern of a valid name of a service or a standing job."""
@@ -58,14 +52,16 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     services = context.node.services
     context.facts.check_store()
     warnings = check_name(request, "bad-service", "service name")
-    spec = decode_spec(request.spec)
-    if fault := _fault(request, spec):
-        raise InputError("bad-service", fault)
-    spec = admit(context, spec)
-    warnings += check_node_sizes(context, spec)
+    spec, cautions = admit_turn(context, request.spec, request.every_s)
+    warnings += cautions
+    if request.state:
+        warnings.append(
+            f"a saved state carries no request ids, so {name} applies a request again even if the "
+            "earlier service has processed its id"
+        )
     has_guardians = request.guardians not in (msgspec.UNSET, 0, 1)
-    if has_guardians or context.node.guarded.named(name):
-        warnings += yield from _check_namesakes(context, name)
+    if has_guardians or _may_be_guarded(context, name):
+        warnings += yield from _check_namesakes(context, name, has_guardians=has_guardians)
     if _runs_here(context, name) or request.names_model:
         raise _name_in_use(name)
     if not services.has_room_for(name):
@@ -73,7 +69,9 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
     every_ns = round(request.every_s * SECOND)
     user = context.caller.user or msgspec.UNSET
-    wanted = ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user)
+    wanted = ServiceWanted(
+        name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user, state=request.state
+    )
     if has_guardians:
         wanted = replace(wanted, guardians=request.guardians)
         context.node.guarded.check_start(wanted, context.clock.now())
@@ -87,12 +85,19 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     return RequestResult(warnings=tuple(warnings))
 
 
+def admit_turn(context: RequestContext, spec: bytes, every_s: float) -> tuple[JobSpec, list[str]]:
+    """Check the encoded job and the interval of a service, and return the job with warnings."""
+    if fault := interval_fault(every_s):
+        raise InputError("bad-service", fault)
+    return admit_service(context, decode_spec(spec))
+
+
 def ask(context: RequestContext, request: AskService) -> Procedure[RequestResult]:
     """Queue a text for a service's next turn, unless the service has stopped or keeps failing."""
     name = request.name
     service = find_service(context, name)
     if service.row.stopped:
-        raise MeshError("not-running", f"{name} was stopped")
+        raise MeshError("not-running", describe_end(name, service.row.reason or ""))
     if service.failures > 1:  # a single failure may be the fault of the node that ran the turn
         why = local_status(context, service).message
         raise MeshError(service.code, f"{name} does not answer: {why}")
@@ -133,17 +138,28 @@ def unknown_service(context: RequestContext, name: str) -> NotFound:
     owned += ((each.definition.name, each.definition.user) for each in node.guarded.view())
     known = ", ".join(sorted({each for each, user in owned if context.caller.sees(user)}))
     message = f"this daemon has no service {name!r}; its services: {known or 'none'}"
+    if homes := sorted(map(context.names.name_of, homes_of(context, name))):
+        message += f"; it may run without guardians at {some_names(homes, 5)}, so try there"
     advice = "for a far one with guardians, give the address that `service run` printed"
     return NotFound("unknown-service", node.router.geometry.explain_unknown(message, advice))
 
 
 def may_have_guardians(context: RequestContext, name: str) -> bool:
-    """Return whether a name or address may mean a service with guardians, without asking them."""
+    """Return whether a name or address may mean a service that only a search can identify."""
+    if "@" in name or ":" in name or _may_be_guarded(context, name):
+        return True
+    return context.node.service_calls.unguarded(name) is None and bool(homes_of(context, name))
+
+
+def homes_of(context: RequestContext, name: str) -> list[NodeId]:
+    """Return the other nodes that may have a service of this name without guardians."""
+    return [node for node in advertisers_of(context, name + UNGUARDED_MARK) if node != context.me]
+
+
+def _may_be_guarded(context: RequestContext, name: str) -> bool:
     node = context.node
-    if _runs_here(context, name):
-        return False
     is_seen = any(status.name == name for status in node.service_calls.seen.values())
-    return bool("@" in name or is_seen or node.guarded.named(name) or advertisers_of(context, name))
+    return bool(is_seen or node.guarded.named(name) or advertisers_of(context, name))
 
 
 def local_status(context: RequestContext, service: Service) -> ServiceStatus:
@@ -161,11 +177,21 @@ def _name_in_use(name: str) -> MeshError:
     return MeshError("service-exists", f"{name} is already running; {advice}")
 
 
-def _check_namesakes(context: RequestContext, name: str) -> Procedure[list[str]]:
-    """Refuse the name of a service with guardians that runs or is another user's, or warn."""
+def _check_namesakes(
+    context: RequestContext, name: str, *, has_guardians: bool
+) -> Procedure[list[str]]:
+    """Refuse the name of a service that runs or is another user's, or warn that one may run.
+
+    Only services without guardians may share a name, since each takes requests at its home alone.
+    """
     search = ServiceSearch(context, name)
+    search.seeks_homes = has_guardians
     yield from search.survey()
-    found = {status.group: status for _, status in search.found()}
+    for _, status in search.found():
+        if status.home and not status.is_stopped and status.home.node != context.me:
+            message = f"{name} is already running at {status.home.name}"
+            raise MeshError("service-exists", f"{message}; choose another name, or stop it there")
+    found = {status.group: status for _, status in search.found() if not status.home}
     for status in found.values():
         check_own(context, name, status.user, "service")
     # A status that this node has merely cached may be that of a deleted service.
@@ -174,7 +200,8 @@ def _check_namesakes(context: RequestContext, name: str) -> Procedure[list[str]]
     unsought = (group for group in context.node.guarded.named(name) if group.id not in found)
     if may_run or any(group.is_active for group in unsought):
         raise _name_in_use(name)
-    return search.warnings()
+    unheard = (each.group for each in found.values() if search.may_run(each))
+    return search.warnings() or [f"{group} may run, but is out of reach" for group in unheard]
 
 
 def _await_guardians(
@@ -200,11 +227,3 @@ def _await_guardians(
     status = next((status for _, status in search.found()), own)
     address = address_of(context, status)
     return ServiceReported(status, address, status.turn, status.state, warnings=tuple(warnings))
-
-
-def _fault(request: StartService, spec: JobSpec) -> str:
-    """Return why a request does not describe a service, or "" if it does."""
-    if not EVERY_MIN_S <= request.every_s <= _CENTURY_S:
-        bound = "most 100 years" if request.every_s > _CENTURY_S else f"least {EVERY_MIN_S:g} s"
-        return f"the interval between a service's turns must be at {bound}"
-    return turn_fault(spec)

@@ -1,17 +1,21 @@
-"""The rows of the table of requests for services with guardians."""
+"""The rows of the table of requests for calls to services."""
 
 from __future__ import annotations
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.core.answers import RequestRefusal
 from meshd.core.operator_requests import StartService
 from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
 from meshd.node.requests.service_search import ServiceSearch
+from meshd.scheduler.jobs.guarded.calls import ServiceCalls
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
 from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.service_state import LocalOutcome
+from protocols.cid import cid_of
 from protocols.features import may_know_service
 from protocols.jobspec import PlacementSpec
 from tests.node.requests.job_calls import spec_of
@@ -104,7 +108,7 @@ async def request_that_no_turn_takes_in_time(mesh):
 @row("outcome-unknown", "no longer remembers", "abc")
 async def request_whose_id_may_have_been_evicted(mesh):
     done(await start(mesh))
-    mesh.patch(ServiceGroup, "forgotten_turn", 0)
+    mesh.patch(ServiceGroup, "forgotten_turn_of", lambda *_, **__: 0)
     return await ask(mesh)
 
 
@@ -130,3 +134,94 @@ async def forced_stop_of_guardians_that_hear_a_leader(mesh):
     mesh.patch(GuardedServices, "led", lambda *_: None)
     body = CallService("x", "stop", wait_s=1, force=True)
     return await mesh.ask("b", body, "/services/x/stop", {"force": True})
+
+
+async def call(mesh, verb, at="a", **keys):
+    body = CallService("x", verb, "1", wait_s=1, spec=msgpack.encode(spec_of()), **keys)
+    return await mesh.ask(at, body, "")
+
+
+async def start_without_guardians(mesh):
+    """Start a service at a, and wait until b has heard of it."""
+    done(await start(mesh, guardians=1))
+    members = mesh.node("b").router.directory.members
+    await mesh.until(lambda: may_know_service(members[mesh.id_of("a")].presence.features, "x@"))
+    return mesh.node("a").services.view()[0]
+
+
+@row("service-exists", "already running at a", "ab")
+async def name_of_a_service_without_guardians_elsewhere(mesh):
+    await start_without_guardians(mesh)
+    return await start(mesh, "b")
+
+
+@row("bad-request", "cannot recognise a repeated request")
+async def id_for_a_service_without_guardians(mesh):
+    done(await start(mesh, guardians=1))
+    return await ask(mesh, at="a")
+
+
+@row("time-out", "may still be processed")
+async def request_that_no_turn_takes_without_guardians(mesh):
+    done(await start(mesh, guardians=1))
+    return await call(mesh, "ask", is_anonymous=True)
+
+
+@row("outcome-unknown", "could not be read", "ab")
+async def answer_that_the_disk_does_not_return(mesh):
+    service = await start_without_guardians(mesh)
+    service.outcomes["1"] = LocalOutcome(1, None, None, "", "")
+    mesh.patch(ServiceCalls, "_reply", lambda *_: [])
+    return await call(mesh, "ask", is_anonymous=True)
+
+
+@row("blob-missing", "has no state")
+async def state_before_the_first_turn(mesh):
+    done(await start(mesh, guardians=1))
+    return await call(mesh, "state")
+
+
+@row("blob-missing", "could not be fetched", "ab")
+async def state_that_its_node_has_lost(mesh):
+    service = await start_without_guardians(mesh)
+    service.row = replace(service.row, state=cid_of(b"lost"))
+    return await call(mesh, "state", "b")
+
+
+@row("capability-refused", "the service x is not yours", "ab")
+async def log_of_another_users_service_without_guardians(mesh):
+    await start_without_guardians(mesh)
+    mesh.call_as(RequestCaller("eve", is_owner=False, sees_all=False))
+    return await call(mesh, "logs", "b")
+
+
+@row("request-refused", "a takes no work from this daemon", "ab", a={"accept_jobs": "no"})
+async def update_for_a_node_that_accepts_no_jobs(mesh):
+    await start_without_guardians(mesh)
+    return await call(mesh, "update", "b")
+
+
+@row("disk-full", "no room")
+async def update_at_a_full_disk(mesh):
+    done(await start(mesh, guardians=1))
+    mesh.assume(store_refusal=RequestRefusal("disk-full", "no room"))
+    return await call(mesh, "update")
+
+
+@row("old-guardian", "cannot be updated while a runs an earlier release", "abc")
+async def update_for_a_leader_of_an_earlier_release(mesh):
+    done(await start(mesh))
+    record = ServiceSearch._record
+
+    def as_old(search, node, reply):
+        record(search, node, replace(reply, is_extended=False))
+
+    mesh.patch(ServiceSearch, "_record", as_old)
+    return await call(mesh, "update", "b")
+
+
+@row("not-running", "to resume it", "abc")
+async def request_to_the_service_of_a_revoked_node(mesh):
+    done(await start(mesh))
+    mesh.patch(ServiceGroup, "reason", "revoked")
+    return await ask(mesh)

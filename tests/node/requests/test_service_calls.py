@@ -1,22 +1,29 @@
-"""Tests that any node can show, ask and stop a service with guardians."""
+"""Tests that any node can read, ask, update and stop a service."""
 
 from __future__ import annotations
+
+import re
 
 import pytest
 from msgspec import msgpack
 
-from meshd.core import PayloadArrived, ServiceCalled
+from meshd.core import OwnerKind, PayloadArrived, ServiceCalled, ShardFinished
 from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
-from meshd.scheduler.jobs.guarded import calls
+from meshd.core.trust.trust import Trust
+from meshd.scheduler.jobs.guarded import blob_leases, calls, replies
+from meshd.scheduler.jobs.service_state import LocalOutcome, LoggedTurn
+from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.codecs import SERVICE_CALLS
 from protocols.features import may_know_service, service_features
+from protocols.job import TurnOutput
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.service import SERVICE_CALL_PORT, ServiceCall, ServiceReply
 from protocols.types import MINUTE, SECOND
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.world import World
+from tests.odd_peers.scene import begin_request
 from tests.orbits.contacts.skies import NOON
 from tests.sim.lattice_worlds import mesh
 from tests.sim.sample_worlds import WORKER
@@ -35,10 +42,26 @@ def request(world, at, body):
     return answers[0]
 
 
-def start(world, at):
-    model = world.store(at, b"model")
-    spec = JobSpec("x", WORKER.kinds[0], (ShardSpec(),), model=model, estimate_s=0.1)
-    return request(world, at, StartService("x", msgpack.encode(spec), 600.0, guardians=3))
+def program(world, at, *command):
+    model = world.store(at, f"model {command}".encode())
+    shards = (ShardSpec(command=command),)
+    return msgpack.encode(JobSpec("x", WORKER.kinds[0], shards, model=model, estimate_s=0.1))
+
+
+def start(world, at, guardians=3, command=(), **keys):
+    spec = program(world, at, *command)
+    return request(world, at, StartService("x", spec, 600.0, guardians=guardians, **keys))
+
+
+def update(world, at, word, **keys):
+    spec = program(world, at, word)
+    return request(world, at, CallService("x", "update", word, spec=spec, **keys))
+
+
+def say(world, at, text, address="x"):
+    """Ask without an id, as a service without guardians requires."""
+    call = CallService(address, "ask", str(world.now), text, is_anonymous=True, wants_state=True)
+    return request(world, at, call)
 
 
 def ask(world, at, id, address="x", text="hi", wait_s=30.0):
@@ -175,3 +198,173 @@ def test_a_request_that_fails_its_turns_stays_failed_and_the_service_goes_on(wor
     world.destroy("a")
     assert ask(world, "e", "2", text="bad").code == "wall-limit"
     assert ask(world, "e", "3").turn > first.turn
+
+
+@pytest.fixture
+def echo(monkeypatch):
+    """Run a program with a large state that answers unless it is "mute", and fails on "bad"."""
+
+    def run(self, shard, took_ns, _):
+        word, *texts = shard.command
+        if "bad" in shard.command:
+            turn = TurnOutput(answers=None, stderr="no funds")
+            return ShardFinished(shard.run, "command-failed", "no funds", turn=turn)
+        state = shard.run.encode().ljust(20_000)
+        answers = "".join(f"{word} {text}\n" for text in texts).encode()
+        turn = TurnOutput(answers=None if word == "mute" else answers, stderr="")
+        return ShardFinished(shard.run, "ok", "", self.store(state), len(state), took_ns, turn=turn)
+
+    monkeypatch.setattr(ModelledWorkers, "_result", run)
+
+
+def far_node(world, started):
+    """Return a node that neither guards nor manages a service, once it has heard of that."""
+    world.run_for(2 * SECOND)
+    return outsiders(started)[0] if hasattr(started, "status") else "e"
+
+
+def downloads(world):
+    return [
+        key for name in NAMES for key in world.node(name).blobs.holds.of_kind(OwnerKind.DOWNLOAD)
+    ]
+
+
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_any_node_updates_a_service_and_reads_its_log_and_last_state(world, echo, guardians):
+    far = far_node(world, start(world, "a", guardians, ["one"]))
+    assert say(world, "a", "hi").answer == b"one hi"
+    assert "no funds" in say(world, "a", "bad").message
+    assert "no funds" in update(world, far, "bad").message
+    status = update(world, far, "two", every_s=500).status
+    assert (status.version, status.every_ns, status.ids_max) == (
+        1,
+        500 * SECOND,
+        20_000 * (guardians > 1),
+    )
+    assert "another update" in update(world, far, "three", version=0).message
+    last = say(world, "a", "hi")
+    assert last.answer == b"two hi"
+    assert request(world, "a", CallService("x", "stop")).status.is_stopped
+    world.run_for(11 * SECOND)
+    assert not downloads(world)
+    logs = request(world, far, CallService("x", "logs")).logs
+    assert {(each.is_trial, each.stderr) for each in logs} == {
+        (False, "no funds"),
+        (True, "no funds"),
+    }
+    saved = request(world, far, CallService("x", "state"))
+    assert saved.state == last.state and "is 11 s old" in saved.warnings[0]
+    assert "no request ids" in start(world, far, 1, ["one"], state=saved.state).warnings[0]
+
+
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_delayed_update_does_not_undo_a_later_one(world, echo, guardians):
+    start(world, "a", guardians, ["one"])
+    group = update(world, "a", "two").status.group
+    call = ServiceCall(1, "update", group, "late", spec=program(world, "a", "old"), every_ns=MINUTE)
+    arrived = PayloadArrived(
+        "p", world.host("e").id, SERVICE_CALL_PORT, SERVICE_CALLS.encode(call), world.now, (), ()
+    )
+    (sent,) = world.node("a").service_calls.handle(arrived, world.now)
+    assert "another update" in SERVICE_CALLS.decode(sent.payload).message
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_proposed", [False, True])
+def test_an_update_takes_effect_once_if_its_leader_is_lost(world, echo, is_proposed):
+    started = start(world, "a", 3, ["one"])
+    far = far_node(world, started)
+    led = world.node("a").guarded.led(started.status.group)
+    answers = begin_request(
+        world, far, CallService("x", "update", "u", spec=program(world, far, "two"))
+    )
+    world.run_while(
+        lambda: not (led.row.version if is_proposed else led.update), world.now + MINUTE
+    )
+    world.destroy("a")
+    world.run_while(lambda: not answers, world.now + MINUTE)
+    assert answers[0].status.version == 1 and say(world, far, "hi").answer == b"two hi"
+    assert update(world, far, "three").status.version == 2
+
+
+def test_a_caller_gets_the_whole_state_or_is_told_that_it_is_gone(world, echo, monkeypatch):
+    monkeypatch.setattr(blob_leases, "BLOB_LEASES_MAX", 1)
+    started = start(world, "a", 3, ["mute"])
+    far = far_node(world, started)
+    first = ask(world, far, "1")
+    for _ in range(2):
+        last = say(world, far, "hi")
+        assert last.is_cut and last.state in world.node(far).blobs.pins and not last.warnings
+    assert len(downloads(world)) == 2
+    with monkeypatch.context() as patch:
+        patch.setattr(type(world.host("a").blobs), "read", lambda *_: None)
+        again = ask(world, far, "1")
+    assert again.is_forgotten and f"was applied in turn {first.turn}" in again.warnings[0]
+    assert again.status.ids == 1
+
+
+def test_a_lone_survivor_gives_its_state_with_its_age(world):
+    started = start(world, "a")
+    far = far_node(world, started)
+    last = ask(world, far, "1")
+    for guardian in started.status.guardians[:2]:
+        world.destroy(guardian.name)
+    saved = request(world, far, CallService("x", "state"))
+    assert saved.state == last.state and saved.state in world.node(far).blobs.pins
+    assert "may be later ones" in saved.warnings[0] and " s old" in saved.warnings[0]
+
+
+def test_a_namesake_without_guardians_takes_no_requests_by_name(world):
+    started = start(world, "a")
+    far = far_node(world, started)
+    assert start(world, far, 1).code == "service-exists"
+    ask(world, far, "1")
+    world.partition([far])
+    assert "may run" in start(world, far, 1).warnings[0]
+    assert say(world, far, "hi").code == "ambiguous-service"
+    world.heal()
+    world.run_for(10 * SECOND)
+    refused = say(world, far, "hi")
+    (own,) = set(re.findall(r"x@\w+", refused.message)) - {started.address}
+    assert say(world, far, "hi", own).status.home.name == far
+    assert request(world, far, CallService(own, "stop")).status.is_stopped
+    assert say(world, far, "hi").address == started.address
+
+
+def test_other_nodes_name_the_home_of_a_service_without_guardians(world):
+    far = far_node(world, start(world, "a", 1))
+    assert "without guardians at a" in say(world, far, "hi").message
+    assert "already running at a" in start(world, far).message
+    assert ask(world, "a", "1").code == "bad-request"
+    start(world, far, 1)
+    assert say(world, far, "hi").status.home.name == far
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_clients_learn_how_to_resume_the_service_of_a_revoked_node(world, monkeypatch, lost):
+    started = start(world, "a")
+    far = far_node(world, started)
+    origin = world.host("a").id
+    for guardian in started.status.guardians[:lost]:
+        world.destroy(guardian.name)
+    monkeypatch.setattr(Trust, "is_revoked", lambda _, node: node == origin)
+    refused = ask(world, far, "1", wait_s=5)
+    assert refused.code == "not-running" and "service state x -o FILE" in refused.message
+    assert request(world, far, CallService("x", "state")).state
+
+
+def test_a_caller_of_an_earlier_release_gets_its_own_answer_or_an_error():
+    def reply(state, answer):
+        outcome = LocalOutcome(3, state, answer, "", "")
+        return replies.outcome_reply("x", None, ServiceCall(1, "ask", "x"), outcome)
+
+    assert reply("cid", b"mine").head == b"mine"
+    for refused in (reply("cid", bytes(1_001)), reply(None, None)):
+        assert refused.code and "was applied in turn 3" in refused.message
+
+
+def test_the_longest_log_and_message_fit_into_a_reply():
+    log = [LoggedTurn(turn, 0, None, "turn", 0, "", "", "\N{ROCKET}" * 2_048) for turn in range(99)]
+    reply = ServiceReply(1, "", replies.abridged("x" * 2_000), logs=replies.reported_log(log, None))
+    data = SERVICE_CALLS.encode(reply)
+    assert len(data) < PAYLOAD_BYTES_MAX and SERVICE_CALLS.decode(data).logs[-1].turn == 98
