@@ -46,7 +46,7 @@ def test_the_store_evicts_no_blob_that_is_pinned_or_being_read(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("guardians", [0])
+@pytest.mark.parametrize("guardians", [0, 3])
 def test_states_pile_up_on_no_node(guardians):
     world = full_mesh("abc", keeps_released_blobs=True)
     serve(world, guardians=guardians, placement=PlacementSpec(nodes=(world.host("b").id,)))
