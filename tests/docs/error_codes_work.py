@@ -471,8 +471,9 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Remove a standing job with `meshd standing rm`, or let its program keep up.",
         ),
         "request-refused": (
-            "A service has too many unanswered requests.",
-            "Ask again after its next turn.",
+            "A service has too many unanswered requests. Or an update was overtaken by another, or "
+            "came from a node whose work the service's leader does not accept.",
+            "Ask again after its next turn. For an update, follow the message.",
         ),
         "update-in-progress": (
             "Another update of the service is waiting for its trial turn.",
@@ -487,8 +488,12 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Stop one of them.",
         ),
         "ambiguous-service": (
-            "Several running services with guardians have this name.",
+            "Several running services have this name.",
             "Give one of the identities in the message.",
+        ),
+        "old-guardian": (
+            "A guardian of the service runs a release that has no updates or logs.",
+            "Upgrade the guardians that the message names.",
         ),
         "request-exists": (
             "A service has had a request with this id and another text.",

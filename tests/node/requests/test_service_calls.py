@@ -7,7 +7,14 @@ import re
 import pytest
 from msgspec import msgpack
 
-from meshd.core import OwnerKind, PayloadArrived, ServiceCalled, ShardFinished
+from meshd.core import (
+    OwnerKind,
+    PayloadArrived,
+    PayloadOffered,
+    Persist,
+    ServiceCalled,
+    ShardFinished,
+)
 from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
 from meshd.core.trust.trust import Trust
@@ -223,6 +230,12 @@ def far_node(world, started):
     return outsiders(started)[0] if hasattr(started, "status") else "e"
 
 
+def effects_at_a(world, call):
+    payload = SERVICE_CALLS.encode(call)
+    arrived = PayloadArrived("p", world.host("e").id, SERVICE_CALL_PORT, payload, world.now, (), ())
+    return world.node("a").service_calls.handle(arrived, world.now)
+
+
 def downloads(world):
     return [
         key for name in NAMES for key in world.node(name).blobs.holds.of_kind(OwnerKind.DOWNLOAD)
@@ -262,11 +275,14 @@ def test_a_delayed_update_does_not_undo_a_later_one(world, echo, guardians):
     start(world, "a", guardians, ["one"])
     group = update(world, "a", "two").status.group
     call = ServiceCall(1, "update", group, "late", spec=program(world, "a", "old"), every_ns=MINUTE)
-    arrived = PayloadArrived(
-        "p", world.host("e").id, SERVICE_CALL_PORT, SERVICE_CALLS.encode(call), world.now, (), ()
-    )
-    (sent,) = world.node("a").service_calls.handle(arrived, world.now)
+    (sent,) = effects_at_a(world, call)
     assert "another update" in SERVICE_CALLS.decode(sent.payload).message
+
+
+def test_a_home_confirms_an_update_to_another_node_only_after_a_write(world, echo):
+    start(world, "a", 1, ["one"])
+    call = ServiceCall(1, "update", update(world, "a", "two").status.group, "two")
+    assert list(map(type, effects_at_a(world, call))) == [Persist, PayloadOffered]
 
 
 @pytest.mark.extended

@@ -51,7 +51,7 @@ from meshd.scheduler.jobs.guarded.replies import (
     outcome_reply,
     reported_log,
 )
-from meshd.scheduler.jobs.guarded.services import GuardedServices
+from meshd.scheduler.jobs.guarded.services import TRIAL_WAIT_NS, GuardedServices
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR, Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -90,9 +90,6 @@ CALL_LIFETIME_NS = 10 * SECOND
 
 POLL_BACKOFF = Backoff(15 * SECOND, 10 * MINUTE)
 """Interval at which the origin of a service polls its guardians. It grows while none answers."""
-
-TRIAL_WAIT_NS = MINUTE
-"""Time within which a node must begin the trial turn of an update without guardians."""
 
 _WRITE_BARRIER = Persist(SERVICE_ROW.prefix, None)
 """The deletion of a row that never exists. A message after it waits for all earlier writes."""
