@@ -50,14 +50,11 @@ def decode_spec(data: bytes) -> JobSpec:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
 
 
-def admit(
-    context: RequestContext, spec: JobSpec, job: str | None = None, *, may_follow: bool = False
-) -> JobSpec:
+def admit(context: RequestContext, spec: JobSpec, job: str | None = None) -> JobSpec:
     """Resolve the names in a submitted job, and check that all its blobs are stored here.
 
     Args:
         job: The id that the submission gives to an ordinary job, if any.
-        may_follow: Whether the work is an ordinary job, which alone can have `outputs_of`.
 
     Raises:
         InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
@@ -66,8 +63,6 @@ def admit(
             has no constellation.
     """
     spec = resolve_spec(context, spec, job)
-    if spec.outputs_of and not may_follow:
-        raise InputError("bad-job", "only an ordinary job can have 'outputs_of'")
     spec = with_predecessor(context, spec, job)
     if not context.facts.has_orbits and (
         spec.placement.region is not None or spec.placement.sunlit
@@ -189,19 +184,6 @@ def candidate_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     except MeshError as refusal:
         return [f"it waits for a suitable node: {refusal.message}"]
     return []
-
-
-def check_node_sizes(context: RequestContext, spec: JobSpec) -> list[str]:
-    """Refuse work that may wait for a node if the known ones are too small, and return warnings.
-
-    Raises:
-        MeshError: "no-candidates" as in `check_sizes`, or if no node's release supports `cores`.
-    """
-    if spec.limits.slots > 1:
-        check_candidates(context, spec)
-    beacons = _usable_beacons(context, spec)
-    check_sizes(context, spec, beacons)
-    return size_warnings(context, spec, beacons)
 
 
 def _check_sink(context: RequestContext, spec: JobSpec) -> None:

@@ -58,7 +58,7 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
         if name:
             yield from await_decision(context, name, request.strict_s)
         is_ready = not context.node.scheduler.archive.lacks(earlier)
-    spec = admit(context, spec, name, may_follow=True)
+    spec = admit(context, spec, name)
     if len(request.input_names) not in (0, len(spec.shards)):
         raise InputError("bad-job", "input_names must have one name for each shard, or none")
     if name and (known := earlier_submission(context, name, spec)):
