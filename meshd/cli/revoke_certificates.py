@@ -45,15 +45,18 @@ def revoke_certificates(
     published = True
     with CertificateAuthority.locked(folder) as authority:
         try:
-            signed = _revoke_in_mesh(Client(home), authority, which, now)
+            signed, services = _revoke_in_mesh(Client(home), authority, which, now)
         except MeshError as error:
             if error.code != "no-daemon":
                 raise
             signed = authority.revoke(which, now)
+            services = []
             published = False
+    for service in services:
+        print_warning(_describe_end(service))
     if json:
         rows = [{"serial": each.serial, "node": each.node} for each in signed.matching]
-        print_json({"revoked": rows, "told": published})
+        print_json({"revoked": rows, "told": published, "services": services})
         return
     for each in signed.matching:
         print_status(f"revoked: serial {each.serial} of {each.node}")
@@ -67,27 +70,61 @@ def revoke_certificates(
 
 def _revoke_in_mesh(
     client: Client, authority: CertificateAuthority, which: str, now: Instant
-) -> SignedRevocations:
+) -> tuple[SignedRevocations, list[str]]:
     """Sign and publish the revocations, and warn of the nodes that may not enforce them.
+
+    Returns:
+        The revocations, and the services that they end.
 
     Raises:
         MeshError: "stale-revocations" if the daemon does not enforce them in the end.
     """
     nodes = client.get("/v1/nodes")
     view = _ask(client, authority.id)
+    services = None
     for _ in range(ATTEMPTS_MAX):
         shown = [CertificateRevocation(row["node"], row["serial"]) for row in view.certificates]
         signed = authority.revoke(which, now, view.known, shown)
+        if services is None:  # Once a node is revoked, it can no longer be asked.
+            services = _dependent_services(client, signed)
         later = _publish(client, signed, view)
         view = _ask(client, authority.id)
         in_force = {entry.serial for entry in view.known.entries}
         if not later and all(each.serial in in_force for each in signed.matching):
             _warn_of_cut_off(client, nodes)
             _warn_of_earlier_releases(signed, view, nodes)
-            return signed
+            return signed, services
         view = replace(view, known=view.known._replace(sequence=max(later, view.known.sequence)))
     message = "the revocation is NOT CONFIRMED, because the daemon has a later revocation list"
     raise MeshError("stale-revocations", f"{message}; repeat it at a daemon of 0.7.0 or later")
+
+
+def _dependent_services(client: Client, signed: SignedRevocations) -> list[str]:
+    """Return the services that the nodes have started. No failure here prevents the revocation."""
+    services = []
+    for node in sorted({each.node for each in signed.matching}):
+        try:
+            found = client.get(f"/v1/certificates/{node}/services")
+        except MeshError as error:
+            why = "it runs an earlier release" if isinstance(error, NotFound) else error.message
+            print_warning(f"this daemon cannot name the services that the revocation ends: {why}")
+            continue
+        services += found["services"]
+        for warning in found["warnings"]:
+            print_warning(warning)
+    return services
+
+
+def _describe_end(service: str) -> str:
+    """Say that a revocation ends a service, and how to resume it."""
+    name, _, tag = service.partition("@")
+    save = f"`meshd service state {service} -o saved`"
+    if not tag:
+        save += " on the revoked node, which has the only copy"
+    return (
+        f"the service {name} ends, because the revoked node has started it. To resume it, run "
+        f"{save}, and then `meshd service run {name} --state saved` with its options and program"
+    )
 
 
 def _ask(client: Client, operator: NodeId) -> _MeshView:

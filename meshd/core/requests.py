@@ -11,9 +11,10 @@ from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.job_requests import JobRequest
 from meshd.core.operator_requests import OperatorRequest
 from meshd.core.service_calls import CallService
+from meshd.core.started_services import ListStartedServices
 from protocols.types import Cid
 
-UserRequest: TypeAlias = JobRequest | OperatorRequest | CallService
+UserRequest: TypeAlias = JobRequest | OperatorRequest | CallService | ListStartedServices
 """Anything that a user can ask a node to do."""
 
 

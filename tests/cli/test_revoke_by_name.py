@@ -51,6 +51,7 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
     nodes = {sign(acme, str(number)): name for number, name in enumerate(names)} | {"x": "foreign"}
     rows = [{"node": node, "name": name, "reachable": True} for node, name in nodes.items()]
     answers = {"/v1/nodes": rows, "/v1/certificates": {"revoked": {}}}
+    answers |= {f"/v1/certificates/{n}/services": {"services": [], "warnings": []} for n in nodes}
     monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
     record_tokens(acme, [IssuedToken("a" * 16, "alice")])
     assert refusal(acme, "twin") == refusal(acme, "alice") == "ambiguous-node"
@@ -58,3 +59,19 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
     assert refusal(acme, "bo") == "unknown-token"
     revoke(["Bob"], acme, home=acme.parent / "nobody")
     assert [nodes[node] for node in revoked(acme)] == ["bob"]
+
+
+def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, capsys) -> None:
+    node = sign(acme, "a")
+    authority = CertificateAuthority.open(acme)
+    answers = {
+        "/v1/nodes": [],
+        "/v1/certificates": {"revoked": {authority.id: [authority.book.certificates[0].serial]}},
+        f"/v1/certificates/{node}/services": {"services": ["bank@0a", "plain"], "warnings": []},
+    }
+    monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
+    monkeypatch.setattr("meshd.cli.revoke_certificates.publish_records", lambda *_: None)
+    revoke([node], acme, home=acme.parent / "nobody")
+    printed = capsys.readouterr().err
+    assert "state bank@0a -o saved`, and then `meshd service run bank --state saved`" in printed
+    assert "state plain -o saved` on the revoked node" in printed

@@ -92,7 +92,7 @@ async def get_all(daemon: Daemon) -> dict[str, httpx.Response]:
     (letter,) = daemon.api.letters.pending()
     (blob, *_) = daemon.api.blobs.all()
     ids = {"job": "done", "service": "count", "letter": letter.letter, "cid": blob.cid}
-    ids |= {"model": "m", "name": "filter"}
+    ids |= {"model": "m", "name": "filter", "node": daemon.identity.node_id}
     transport = httpx.ASGITransport(app=control_app(OPERATIONS, daemon.api.bind))
     async with httpx.AsyncClient(transport=transport, base_url="http://meshd") as client:
         return {

@@ -69,6 +69,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/disk",
         "GET /v1/blobs",
         "GET /v1/certificates",
+        "GET /v1/certificates/{node}/services",
         "GET /v1/outages",
         "GET /v1/outages/catalog",
     ),

@@ -5,14 +5,17 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import RenewalWanted
+from meshd.core.started_services import ListStartedServices, StartedServices
 from meshd.daemon.api.schema.certificates import (
     CertificateList,
+    DependentServices,
     NodeCertificate,
     OperatorRevocations,
     RenewalInfo,
     RenewalRequest,
 )
 from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.address import parse_node_id
 from meshd.orbits.sky.timescale import format_time
 from protocols import abilities
 from protocols.certificate import SignedCertificate
@@ -38,6 +41,15 @@ class CertificatesApi:
             certificates=sorted(rows, key=lambda row: row.name),
             revocations={each: self._revocations(each) for each in self._trust.revoked},
         )
+
+    async def dependent_services(self, node: str) -> DependentServices:
+        """List the services that the revocation of a node ends, or has ended.
+
+        Raises:
+            InputError: "bad-node-id" unless `node` is a node's id. The node need not be known.
+        """
+        found = await self._context.ask(ListStartedServices(parse_node_id(node)), StartedServices)
+        return DependentServices(list(found.services), list(found.warnings))
 
     async def renew(self, request: RenewalRequest) -> CertificateList:
         """Store renewed certificates, which the daemon then delivers to their nodes.

@@ -20,7 +20,8 @@ from meshd.core.operator_requests import (
     StopStanding,
 )
 from meshd.core.service_calls import CallService
-from meshd.node.requests import drains, outages, service_calls, services, standing
+from meshd.core.started_services import ListStartedServices
+from meshd.node.requests import drains, outages, service_calls, services, standing, started_services
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure
 
@@ -33,9 +34,10 @@ PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]
     AskService: services.ask,
     StopService: services.stop,
     CallService: service_calls.call_service,
+    ListStartedServices: started_services.list_started,
     PlanOutage: outages.plan,
     CancelOutages: outages.cancel,
     StartDrain: drains.start,
     EndDrain: drains.end,
 }
-"""The procedure for each type of `OperatorRequest`, and for `CallService`."""
+"""The procedure for each type of request that is not a `JobRequest`."""

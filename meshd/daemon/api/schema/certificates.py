@@ -74,3 +74,12 @@ class CertificateList(msgspec.Struct):
     """One entry for each node, sorted by name."""
     revocations: dict[str, OperatorRevocations] = {}
     """The revocations in full, by operator id."""
+
+
+class DependentServices(msgspec.Struct):
+    """The services that a node has started, and that end if its certificate is revoked."""
+
+    services: list[str]
+    """The identity `NAME@TAG` of each service with guardians, and the name of each other one."""
+    warnings: list[str]
+    """The reasons why the list may be incomplete."""
