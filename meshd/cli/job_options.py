@@ -31,9 +31,7 @@ from protocols.bounds import SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import DEFAULT_PRIORITY, RETRIES, SHM_MB, Limits
 
-OPTION_OF_KEY = {
-    "deadline_s": "--deadline",
-    "limits.wall_s": "--deadline",
+PROGRAM_OPTION_OF_KEY = {
     "limits.cores": "--cores",
     "limits.memory_mb": "--memory",
     "limits.output_mb": "--output-size",
@@ -46,8 +44,16 @@ OPTION_OF_KEY = {
     "env": "--env",
     "files": "--file",
     "image": "--image",
-    "name": "--name",
     "network": "--network",
+    "shm_mb": "--shm-size",
+    "user": "--user",
+}
+"""The options that jobs and services share, by the key of a job file that each one sets."""
+
+OPTION_OF_KEY = PROGRAM_OPTION_OF_KEY | {
+    "deadline_s": "--deadline",
+    "limits.wall_s": "--deadline",
+    "name": "--name",
     "outputs_of": "--outputs-of",
     "partial": "--partial",
     "publish": "--publish",
@@ -56,9 +62,7 @@ OPTION_OF_KEY = {
     "published_on": "--published-on",
     "reuse": "--reuse",
     "shards": "--shards",
-    "shm_mb": "--shm-size",
     "speculate": "--speculate",
-    "user": "--user",
 }
 """The option that sets each key of a job file which an error message may name."""
 
@@ -421,7 +425,7 @@ def _checked(**keys: Any) -> dict[str, Any]:
     faults = (*setting_faults(job), *work_faults(job, "none"))
     # An invalid prefix is no conflict. Like any invalid value, it gets "bad-job-file" later.
     if message := "; ".join(text for key, text in faults if key != "publish"):
-        raise InputError("usage", _with_option_names(message, OPTION_OF_KEY))
+        raise InputError("usage", with_option_names(message, OPTION_OF_KEY))
     return keys
 
 
@@ -431,11 +435,11 @@ def naming_options(keys: dict[str, Any], options: dict[str, str] = OPTION_OF_KEY
     try:
         yield
     except MeshError as error:
-        error.message = _with_option_names(error.message, options, frozenset(_texts_in(keys)))
+        error.message = with_option_names(error.message, options, frozenset(_texts_in(keys)))
         raise
 
 
-def _with_option_names(
+def with_option_names(
     message: str, options: dict[str, str], typed: frozenset[str] = frozenset()
 ) -> str:
     """Replace the keys of a job file in a message, except those that the user `typed` as values.
@@ -447,7 +451,7 @@ def _with_option_names(
         key = found[0].strip("'")
         return found[0] if key in typed else options.get(key, found[0])
 
-    key = r"'\w+'|(?<=^the job: )\w+(?=[:\[])|(?<=[ (])(limits|placement)(\.\w+)+"
+    key = r"'[\w.]+'|(?<=^the job: )\w+(?=[:\[])|(?<=[ (])(limits|placement)(\.\w+)+"
     lines = (re.sub(key, option, line) for line in message.split("\n"))
     lines = (re.sub(r"(?<=^the job: )env\.", "--env ", line) for line in lines)
     return "\n".join(dict.fromkeys(lines))  # --deadline sets two keys, which have the same fault.

@@ -1,12 +1,10 @@
-"""The `meshd service` commands, which run stateful programs on the satellites over a place.
+"""The `meshd service` commands that list, show, ask, read and stop services.
 
-A service runs periodically on a satellite over a region. Each run is called a turn. When the
-satellite leaves the region, it passes the latest state to its successor.
+A service is a stateful program that runs periodically and on request. Each run is called a turn.
 """
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,71 +12,41 @@ import typer
 
 from meshd.base.units import parse_seconds
 from meshd.cli.completion import complete_service
-from meshd.cli.job_options import (
-    ContainerOptions,
-    naming_options,
-    with_option_groups,
-)
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
     Home,
     Json,
+    format_bytes,
+    format_count,
+    format_duration,
     print_fields,
     print_outcome,
     print_records,
     user_column,
+    write_file,
 )
-from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
-from meshd.cli.serve import EVERYWHERE
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
-from meshd.client.services import request_service
-from meshd.host.adapters.region_files import read_outline
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning, working
-from meshd.host.jobfiles.build import BuiltJob
-from protocols.errors import InputError
+from meshd.client.services import answer_chunks, request_answer, request_state, service_path
+from meshd.host.adapters.terminal import (
+    print_bytes,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
+)
 
-SERVICE_OPTION_OF_KEY = {
-    "placement.region": "--region",
-    "placement.region.place": "--region",
-    "placement.region.radius_km": "--radius-km",
-    "placement.region.speed_km_h": "--speed-km-h",
-    "placement.region.heading_deg": "--heading-deg",
-    "entrypoint": "--entrypoint",
-    "estimate_s": "--estimate-s",
-    "image": "--image",
-    "kind": "--kind",
-    "model": "--model",
-    "network": "--network",
-    "shm_mb": "--shm-size",
-    "user": "--user",
-}
-"""The option of `meshd service run` that sets each key of a job file."""
+BRIEF_CHARS = 40
+"""Number of characters of a state that `ls` and `show` print."""
 
-RADIUS_KM = 1_000.0
-"""Default radius of the region over which a service runs."""
-
-Name = Annotated[
-    str,
-    typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
-]
 Address = Annotated[
     str,
     typer.Argument(
         metavar="NAME",
         help="Name of the service, or the address of one with guardians.",
         autocompletion=complete_service,
-    ),
-]
-Place = Annotated[
-    str, typer.Option("--region", help=f"{PLACE_HELP} With everywhere, any node runs the turns.")
-]
-Guardians = Annotated[
-    int,
-    typer.Option(
-        "--guardians",
-        help="Number of nodes that replicate the state. With 3, 5 or 7, the service outlives this "
-        "daemon, and any daemon can ask, show and stop it.",
     ),
 ]
 RequestId = Annotated[
@@ -100,115 +68,14 @@ Force = Annotated[
 Timeout = Annotated[
     str, typer.Option("--timeout", help="Maximum time to wait for the answer, such as 2m.")
 ]
-Command = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="[-- COMMAND...]",
-        help="Program to run in each turn and its arguments, after a double dash.",
-    ),
-]
-Kind = Annotated[
-    str,
-    typer.Option(
-        "--kind",
-        help="Kind of program: command (a native program) or wasm (the WebAssembly module "
-        "given with --model).",
-    ),
-]
-Module = Annotated[
-    Path | None, typer.Option("--model", help="WebAssembly module to run with --kind wasm.")
-]
-Interval = Annotated[
-    str,
-    typer.Option(
-        "--interval", help="Interval between two runs (turns) of the program, such as 500ms or 1m."
-    ),
-]
-Estimate = Annotated[
-    float,
-    typer.Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
+Out = Annotated[
+    str, typer.Option("--out", "-o", help="File to write the state to, or - for stdout.")
 ]
 
 
-@with_option_groups
-def run(
-    name: Name,
-    command: Command = None,
-    place: Place = "",
-    radius_km: Radius = RADIUS_KM,
-    speed_km_h: Speed = 0.0,
-    heading_deg: Heading = 0.0,
-    kind: Kind = "command",
-    *,
-    container: ContainerOptions,
-    model: Module = None,
-    every: Interval = "10s",
-    estimate_s: Estimate = 1.0,
-    guardians: Guardians = 1,
-    home: Home = None,
-    json: Json = False,
-) -> None:
-    """Run a stateful service on the satellites over a place.
-
-    The program runs periodically, and each run is called a turn. A turn reads the previous state
-    from stdin, writes the new state to stdout, and exits. When a satellite leaves the region, it
-    passes the state to its successor. --region is required.
-
-    Example: meshd service run count --region London -- sh -c 'read n; echo $((n + 1))'
-    """
-    if not place:
-        raise InputError("usage", "say where the service should run, such as --region London")
-    motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
-    work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
-    work |= container.to_keys()
-    if model is not None:
-        work["model"] = str(model.absolute())
-    client = Client(home)
-    every_s = parse_seconds(every)
-    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    with naming_options(work | {"name": name, "place": place}, SERVICE_OPTION_OF_KEY):
-        keys = work | _placement(place, motion)
-        turn = _build_turn(name, keys)
-        with working(f"starting {name}"):
-            answer = request_service(client, name, turn, keys, every_s, guardians)
-    _print_warnings(answer)
-    print_outcome(answer, _started(answer, place), json)
-
-
-def _started(answer: dict[str, Any], place: str) -> str:
-    name = answer["service"]
-    where = "anywhere" if place.lower() == EVERYWHERE else f"over {place}"
-    if not answer.get("address"):
-        return f"{name} runs {where}; its state: meshd service show {name}"
-    guardians = ", ".join(answer["guardians"])
-    command = f"meshd service show {shlex.quote(answer['address'])}"
-    return f"{name} has started, guarded by {guardians}; its state, at any node: {command}"
-
-
-def _print_warnings(answer: dict[str, Any]) -> None:
+def print_warnings(answer: dict[str, Any]) -> None:
     for warning in answer.get("warnings", ()):
         print_warning(warning)
-
-
-def _placement(place: str, motion: dict[str, float]) -> dict[str, Any]:
-    """Check the options that give a service's region, and return them as keys of a job file."""
-    from meshd.orbits.sky.regions import find_region
-
-    if place.lower() != EVERYWHERE:
-        label, outline = read_outline(place, motion["radius_km"], warn=print_warning)
-        find_region(label, motion["radius_km"], outline)
-        return {"placement": {"region": {"place": place, **motion}}}
-    if motion != {"radius_km": RADIUS_KM, "speed_km_h": 0, "heading_deg": 0}:
-        raise InputError("usage", "--region everywhere has no radius, speed or heading; omit them")
-    return {}
-
-
-def _build_turn(name: str, keys: dict[str, Any]) -> BuiltJob:
-    """Build the job of a service's turns, validating its keys as those of a job file."""
-    from meshd.base.intake.documents import ParsedDocument
-    from meshd.host.jobfiles import build, read
-
-    return build.build(read.check_job(ParsedDocument(keys), Path(), "the job", name))
 
 
 def ls(home: Home = None, json: Json = False) -> None:
@@ -226,9 +93,9 @@ def ls(home: Home = None, json: Json = False) -> None:
         "NEXT": "next_name",
         "HAND-OVERS": "hand_overs",
         "LONGEST GAP": lambda row: f"{row['gap_ms_max']:.0f} ms",
-        "STATE": lambda row: _brief(row["text"]),
+        "STATE": _brief,
     }
-    empty = "no services; start one with: meshd service run NAME --region CITY -- COMMAND"
+    empty = "no services; start one with: meshd service run NAME -- COMMAND"
     print_records(rows, columns, empty, json=json)
     for row in () if json else rows:
         if row["code"] == "wall-limit" and row["message"]:
@@ -243,19 +110,23 @@ def _status(row: dict[str, Any]) -> str:
     return f"{row['status']} (last turn: {row['code']})" if row["code"] else str(row["status"])
 
 
-def _brief(text: str | None) -> str | None:
-    line = (text or "").strip().partition("\n")[0]
-    return line[:40] or None
+def _brief(row: dict[str, Any]) -> str | None:
+    """Return the start of a service's state, with a mark unless it is the whole state."""
+    text = (row["text"] or "").strip()
+    line = text.partition("\n")[0][:BRIEF_CHARS]
+    return f"{line}... (cut)" if line and (line != text or row.get("is_cut")) else line or None
 
 
 def show(name: Address, home: Home = None, json: Json = False) -> None:
-    """Show a service's state and the satellites that ran it.
+    """Show a service's state and the nodes that ran it.
+
+    A long state is marked as cut. `meshd service state` prints all of it.
 
     Example: meshd service show count
     """
     answer = Mesh(home).service(name)
     name = answer["service"]
-    _print_warnings(answer)
+    print_warnings(answer)
     if json:
         print_json(answer)
         return
@@ -268,7 +139,8 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
             ("service", f"{name} ({answer['kind']}), a turn every {answer['every_s']:g} s"),
             ("status", ": ".join(filter(None, (answer["status"], answer["message"])))),
             ("turns", answer["turns"]),
-            ("state", _brief(answer["text"]) or answer["state"]),
+            *([("updates", answer["updates"])] if answer.get("updates") else ()),
+            ("state", _brief(answer) or answer["state"]),
             ("now on", answer["node_name"]),
             ("next", answer["next_name"]),
             *(_replication(answer) if answer.get("address") else ()),
@@ -297,12 +169,24 @@ def _replication(answer: dict[str, Any]) -> list[tuple[str, object]]:
         ("leader", answer["leader_name"] if answer["is_current"] else stale),
         ("guardians", ", ".join(answer["guardians"])),
         ("address", answer["address"]),
+        ("ids", _ids(answer)),
+        *([("limited", answer["limitation"])] if answer.get("limitation") else ()),
     ]
+
+
+def _ids(answer: dict[str, Any]) -> str | None:
+    """Describe the request ids that a service remembers, or return None if they are unknown."""
+    if answer.get("ids") is None:
+        return None
+    age_s = answer["oldest_id_age_s"]
+    oldest = "" if age_s is None else f", the oldest from {format_duration(age_s)} ago"
+    return f"{answer['ids']:,}{oldest}; it remembers the last {answer['ids_max']:,}"
 
 
 _WHY = {
     "begun": "the service started",
     "left": "the satellite before left the region",
+    "busy": "the satellite before had no free slot",
     "elected": "another guardian became the leader",
     "restarted": "this daemon restarted",
 }
@@ -322,18 +206,76 @@ def ask(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Run a service's program once with an extra argument.
+    """Send a request to a service, and print its answer.
 
-    The command prints the state that this run produces.
+    The answer is the request's line of $MESHD_ANSWERS, or else the whole state after its turn. If
+    the program fails on the request, the command fails with the program's message.
 
-    Example: meshd service ask count 5
+    Example: meshd service ask bank "add 100" --id first
     """
+    client = Client(home)
     with working(f"waiting for {name}"):
-        answer = Mesh(home).ask_service(name, text, id=id, wait_s=parse_seconds(timeout))
+        answer = request_answer(client, name, text, id, parse_seconds(timeout), whole=not json)
+    print_warnings(answer)
     if json:
         print_json(answer)
-    else:
-        print_bytes((answer["text"] or answer["state"]).rstrip("\n").encode() + b"\n")
+    elif not answer.get("is_forgotten"):
+        chunk = b""
+        for chunk in answer_chunks(client, answer):
+            print_bytes(chunk)
+        if not chunk.endswith(b"\n"):
+            print_bytes(b"\n")
+
+
+def logs(name: Address, home: Home = None, json: Json = False) -> None:
+    """Print the stderr of a service's recent turns, also of failed ones.
+
+    Example: meshd service logs bank
+    """
+    answer = Client(home).get(service_path(name, "/logs"))
+    print_warnings(answer)
+    if json:
+        print_json(answer)
+        return
+    lines = [line for row in answer["turns"] for line in _log_lines(row)]
+    for line in lines:
+        print_line(line)
+    if not lines:
+        print_status(f"no recent turn of {answer['service']} has failed or written to stderr")
+
+
+def _log_lines(row: dict[str, Any]) -> list[str]:
+    turn = "trial turn" if row["is_trial"] else f"turn {row['turn']}"
+    lines = row["stderr"].expandtabs().splitlines()
+    if row["code"]:
+        lines.append(f"failed with {format_count(row['requests'], 'request')} [{row['code']}]")
+    return [f"{row['at']} {row['node_name'] or '-'} {turn}: {line}" for line in lines]
+
+
+def state(
+    name: Address, out: Out = "-", timeout: Timeout = "30s", home: Home = None, json: Json = False
+) -> None:
+    """Print or save a service's whole state.
+
+    It also reads a stopped service, or the copy of a guardian without a majority, and then says
+    how old the state is. `meshd service run --state FILE` starts a service from the file.
+
+    Example: meshd service state bank -o saved
+    """
+    is_printed = is_stdout(out, json=json)
+    client = Client(home)
+    with working(f"fetching the state of {name}"):
+        answer = request_state(client, name, parse_seconds(timeout))
+    print_warnings(answer)
+    chunks = client.blob_chunks(answer["state"])
+    if is_printed:
+        is_stdout(out, binary=answer["text"] is None)
+        for chunk in chunks:
+            print_bytes(chunk)
+        return
+    size = write_file(Path(out), chunks)
+    text = f"saved the state after turn {answer['turns']} in {out} ({format_bytes(size)})"
+    print_outcome(answer | {"file": out, "bytes": size}, text, json)
 
 
 def stop(name: Address, force: Force = False, home: Home = None, json: Json = False) -> None:
@@ -343,6 +285,6 @@ def stop(name: Address, force: Force = False, home: Home = None, json: Json = Fa
     """
     with working(f"stopping {name}"):
         answer = Mesh(home).stop_service(name, force=force)
-    _print_warnings(answer)
+    print_warnings(answer)
     outcome = "has stopped" if answer["status"] == "stopped" else "was abandoned"
     print_outcome(answer, f"{name} {outcome} after {answer['turns']} turns", json)

@@ -8,7 +8,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from meshd.cli import services
+from meshd.cli import service_run
 from meshd.client import InputError, Job, Mesh, Placement, Region
 from meshd.client.connection import Client
 
@@ -39,7 +39,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 )
 def test_the_client_starts_what_the_command_does(requests, tmp_path, caplog, options, region):
     app = typer.Typer()
-    app.command()(services.run)
+    app.command()(service_run.run)
     line = f"count --home {tmp_path} --guardians 3 --interval 1m --region {options} -- cat"
     assert CliRunner().invoke(app, line, catch_exceptions=False).exit_code == 0
     job = Job(command=["cat"], estimate_s=1, guardians=3, placement=Placement(region=region))

@@ -70,6 +70,8 @@ class AccessQuery:
     """The slots of the other unfinished work that was started here with the same token."""
     is_preliminary: bool = False
     """Whether the request's work is not read yet, so that a second query will follow."""
+    is_counted_elsewhere: bool = False
+    """Whether a token with a bound on slots would enlarge work that is not counted against it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +103,8 @@ def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
     permission = _permission(principal, query.rule)
     if principal.capability is not None:
         _check_bounds(principal.capability, permission, query, now)
+    if query.is_counted_elsewhere:
+        raise _refusal("to add cores, use the daemon and the token that have started the service")
     if permission in _FOR_ALL_USERS:
         return
     for each in query.objects:

@@ -6,7 +6,7 @@ This is the policy enforcement point of the control API and of the libp2p client
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
@@ -120,7 +120,8 @@ class AccessGuard:
             has_token = principal.capability is not None
             if describe is None or not (has_token or rule.subject in _CLAIMED):
                 return await handler(**arguments)
-            async with self.starting(rule, await describe(**arguments)):
+            work = await describe(**arguments)
+            async with (self._updating if work.slots_before else self.starting)(rule, work):
                 self.check(rule, name)  # The name may have changed hands during the wait.
                 return await handler(**arguments)
 
@@ -145,7 +146,7 @@ class AccessGuard:
         keys = (counted, subject if is_claimed else work.name)
         async with AsyncExitStack() as stack:
             for key in ((rank, key) for rank, key in enumerate(keys) if key):
-                await stack.enter_async_context(self._locks.setdefault(key, trio.Lock()))
+                await stack.enter_async_context(self._lock(*key))
             is_confined = capability is not None and _is_confined()
             objects = tuple(replaced_objects(context, subject, work)) if is_confined else ()
             in_use = slots_in_use(context, counted, subject, work.name) if counted else 0
@@ -153,6 +154,48 @@ class AccessGuard:
             if is_claimed:
                 await stack.enter_async_context(self._claiming(subject, work))
             yield
+
+    @asynccontextmanager
+    async def _updating(self, rule: AccessRule, work: RequestedWork) -> AsyncIterator[None]:
+        """Check an update as `starting` does, but hold up no start during its trial turn.
+
+        The service keeps its user and its token. It counts with the most slots that it has had,
+        because the daemon that counts them does not learn of updates at other daemons.
+        """
+        owners = self._context.owners
+        subject = rule.subject
+        principal = current_principal.get()
+        capability = principal.capability
+        counted = capability.id if capability and capability.counts_slots else ""
+        query = AccessQuery(principal, rule, (), work)
+        async with self._lock(2, work.name) if work.name else nullcontext():
+            async with self._lock(0, counted), self._lock(1, subject):
+                earlier = owners.claim_on(subject, work.name)
+                grows = work.slots > (earlier.slots if earlier else work.slots_before)
+                if counted and grows:
+                    query = replace(
+                        query,
+                        slots_in_use=slots_in_use(self._context, counted, subject, work.name),
+                        is_counted_elsewhere=earlier is None or earlier.token != counted,
+                    )
+                self._decide(query)
+                claim = None
+                if earlier and grows:
+                    claim = WorkClaim(earlier.user, earlier.token, work.slots)
+                    owners.set_claim(subject, work.name, claim)
+            try:
+                yield
+            except MeshError as error:
+                if claim and error.code not in ("outcome-unknown", "time-out"):
+                    async with self._lock(1, subject):
+                        with suppress(MeshError):
+                            if owners.claim_on(subject, work.name) is claim:
+                                owners.set_claim(subject, work.name, earlier)
+                raise
+
+    def _lock(self, kind: int, key: str) -> trio.Lock:
+        """Return the lock of a token (kind 0), of new names (1), or of a service's updates (2)."""
+        return self._locks.setdefault((kind, key), trio.Lock())
 
     @asynccontextmanager
     async def _claiming(self, subject: Subject, work: RequestedWork) -> AsyncIterator[None]:

@@ -127,10 +127,17 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
     ),
     AccessRule(_READ_OWN, "result"): ("GET /v1/jobs/{job}/result", "GET /v1/jobs/{job}/files"),
     AccessRule(_CHANGE_OWN, "result"): ("POST /v1/jobs/{job}/remove",),
-    AccessRule(_READ_OWN, "service"): ("GET /v1/services", "GET /v1/services/{service}"),
+    AccessRule(_READ_OWN, "service"): (
+        "GET /v1/services",
+        "GET /v1/services/{service}",
+        "GET /v1/services/{service}/logs",
+        "GET /v1/services/{service}/state",
+    ),
     AccessRule(_CHANGE_OWN, "service"): (
         "POST /v1/services",
         "POST /v1/services/{service}/ask",
+        "GET /v1/services/{service}/program",  # Its variables may be secrets.
+        "POST /v1/services/{service}/update",
         "POST /v1/services/{service}/stop",
     ),
     AccessRule(_READ_OWN, "standing job"): (

@@ -24,6 +24,8 @@ class RequestedWork:
     priority: int = DEFAULT_PRIORITY
     removes_files: bool = False
     """Whether it deletes the published files that it has processed."""
+    slots_before: int = 0
+    """The slots of the running service that it updates, or 0 if it is new work."""
 
     @classmethod
     def from_spec(cls, name: str, spec: JobSpec, slots: int | None = None) -> RequestedWork:

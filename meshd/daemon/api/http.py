@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, TypeVar
@@ -220,15 +220,30 @@ def response_of(
     match answer:
         case Response():
             return answer
-        case Download(size=size, chunks=chunks):
-            headers = {"content-length": str(size)}
-            return StreamingResponse(_yielding(chunks), headers=headers, media_type=OCTETS)
+        case Download():
+            return _DownloadResponse(answer)
         case AsyncIterator():
             return _stream(request, answer)
         case str():
             return Response(answer, media_type=METRICS_TEXT)
     body = msgspec.json.encode(answer)
     return Response(body, status, media_type="application/json", background=background)
+
+
+class _DownloadResponse(StreamingResponse):
+    """Streams a download, and frees what its chunks hold even if the client disconnects."""
+
+    def __init__(self, download: Download) -> None:
+        headers = {"content-length": str(download.size)}
+        super().__init__(_yielding(download.chunks), headers=headers, media_type=OCTETS)
+        self._chunks = download.chunks
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            await super().__call__(scope, receive, send)
+        finally:
+            if isinstance(self._chunks, Generator):
+                self._chunks.close()
 
 
 async def _yielding(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:

@@ -139,7 +139,15 @@ class BlobsApi:
         if first is None:
             raise self._absence(name)
         rest = self._chunks(name, offset + first_bytes, end, chunk_bytes)
-        return Download(size, chain([first], rest))
+        chunks = chain([first], rest)
+        owners = self._context.node.blobs.holds.owners.get(name, ())
+        # A slow reader may outlast the lease on a service's state, which would then be evicted.
+        is_leased = OwnerKind.DOWNLOAD in owners and offset + first_bytes < end
+        return Download(size, self._while_held(name, chunks) if is_leased else chunks)
+
+    def _while_held(self, cid: Cid, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        with holding(self._context, OwnerKind.DOWNLOAD, [cid]):
+            yield from chunks
 
     def _chunks(self, cid: Cid, start: int, end: int, chunk_bytes: int) -> Iterator[bytes]:
         for offset in range(start, end, chunk_bytes):

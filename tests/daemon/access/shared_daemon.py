@@ -38,7 +38,8 @@ class SharedDaemon:
     async def start(self, **config) -> SharedDaemon:
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.address = f"127.0.0.1:{free.getsockname()[1]}"
-        config |= {"api": self.address, "accept_jobs": "yes", "allow_command": True, "slots": 1}
+        config |= {"api": self.address, "accept_jobs": "yes", "allow_command": True}
+        config.setdefault("slots", 1)
         self.daemon = await member(self.group, "a", self.ours, self.theirs, **config)
         return self
 

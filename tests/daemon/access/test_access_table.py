@@ -146,7 +146,9 @@ async def arguments(shared: SharedDaemon, request: str, route: dict, document: d
     body = {"model": "served"} if content else None
     if "application/json" in content:
         body = sample(content["application/json"]["schema"], document)
-        if body.keys() & {"spec", "parts"} and not path.endswith("plan"):
+        if path.endswith("update"):
+            body = {"spec": ECHO}
+        elif body.keys() & {"spec", "parts"} and not path.endswith("plan"):
             body = await shared.body(way, "new")
     return {
         "method": method,

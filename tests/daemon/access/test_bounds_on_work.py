@@ -11,7 +11,7 @@ from meshd.daemon.api.auth import CapabilityBounds, attenuate, biscuits
 from protocols.client import Permit, Status, Submit
 from protocols.jobspec import JobSpec, RegionSpec
 from tests.daemon import operator_meshes
-from tests.daemon.access.shared_daemon import SLEEP, WAYS, SharedDaemon, code_of
+from tests.daemon.access.shared_daemon import ECHO, SLEEP, WAYS, SharedDaemon, code_of
 from tests.daemon.client_streams import ask
 from tests.daemon.conftest import until
 from tests.host.adapters.client_harness import chunks
@@ -124,3 +124,21 @@ async def test_work_whose_claim_cannot_be_saved_does_not_start(fast_group) -> No
     assert await shared.outcome(token, "services", "one") == "unwritable-file"
     assert shared.daemon.api.services.all() == []
     assert await shared.outcome(token, "jobs", "one") == "ok"
+
+
+async def test_an_updated_service_keeps_its_user_and_counts_against_its_token(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start(slots=4)
+    token = shared.token("work", slots=3)
+
+    async def update(token: str, name: str, cores: int, program: str = "true") -> str:
+        spec = ECHO | {"limits": {"cores": cores}, "shards": [{"command": [program]}]}
+        return code_of(await shared.ask(token, "POST", f"/services/{name}/update", {"spec": spec}))
+
+    for name in ("one", "two"):
+        assert await shared.outcome(token, "services", name, **ECHO) == "ok"
+    assert await update(token, "one", 3) == "capability-refused"
+    assert await update(token, "one", 2, "false") == "command-failed"
+    assert await update(token, "two", 2) == "ok"
+    assert await update(shared.token("manage"), "two", 2) == "ok"
+    assert await update(token, "one", 2) == "capability-refused"
+    assert (await shared.ask(token, "GET", "/services/two")).json()["user"] == shared.id_of(token)

@@ -30,7 +30,13 @@ async def test_neither_another_user_nor_another_operator_reaches_a_service(fast_
     await peers[0].api.services.start(StartServiceRequest("owners", ECHO, guardians=3))
 
     async def codes(token: str, name: str) -> set[str]:
-        calls = (("GET", "", None), ("POST", "/ask", {"text": "x"}), ("POST", "/stop", None))
+        calls = (
+            ("GET", "", None),
+            ("POST", "/ask", {"text": "x"}),
+            *(("GET", verb, None) for verb in ("/logs", "/state", "/program")),
+            ("POST", "/update", {"spec": ECHO}),
+            ("POST", "/stop", None),
+        )
         return {
             code_of(await shared.ask(token, method, f"/services/{name}{verb}", keys))
             for method, verb, keys in calls
@@ -41,5 +47,9 @@ async def test_neither_another_user_nor_another_operator_reaches_a_service(fast_
     assert (await shared.ask(bob, "GET", "/services")).json() == []
     with pytest.raises(MeshError, match="another operator"):
         await stranger.api.services.stop(address, StopServiceRequest(force=True))
+    larger = {"spec": ECHO | {"limits": {"cores": 2}}}
+    bounded = shared.token("manage", slots=4)
+    refusal = await shared.ask(bounded, "POST", "/services/owners/update", larger)
+    assert "use the daemon and the token" in refusal.text
     assert await codes(alice, "hers") == {"ok"}
     assert code_of(await shared.ask(bob, "POST", "/services", body)) == "capability-refused"

@@ -212,13 +212,32 @@ async def test_a_standing_job_takes_each_file(a, name, folder):
     await a.stop_standing(name)
 
 
-@covers("start_service", "ask_service", "service", "stop_service")
+@covers("start_service", "ask_service", "service", "services", "stop_service")
 async def test_a_service_keeps_its_state(a, name, folder):
     script = "read sum; for each; do sum=$((sum + each)); done; echo $((sum))"
     await a.start_service(name, Job(command=["sh", "-c", script, "sum"]), every_s=600)
     assert [int((await a.ask_service(name, text))["text"]) for text in ("40", "2")] == [40, 42]
+    assert name in [row["service"] for row in await a.services()]
     await a.stop_service(name)
     assert (await a.service(name))["status"] == "stopped"
+
+
+@covers("update_service", "service_logs", "service_state")
+async def test_a_service_outlives_its_program(a, name, folder):
+    state = "€".encode() * 1_000
+    first = Job(command=["sh", "-c", "cat", "sh"], env={"WORD": "kept"})
+    await a.start_service(name, first, every_s=600, state=state)
+    answer = await a.ask_service(name, "x", whole=True)
+    assert (answer["text"], answer["is_cut"], answer["data"]) == ("€" * 333, True, state)
+    script = 'cat; for each; do echo "$WORD $each" | tee -a "$MESHD_ANSWERS" >&2; done'
+    updated = await a.update_service(name, Job(command=["sh", "-c", script, "sh"]))
+    assert (updated["updates"], updated["warnings"]) == (1, [])
+    answer = await a.ask_service(name, "y")
+    assert (answer["text"], answer["is_cut"]) == ("kept y", False)
+    assert (await a.service_logs(name))[-1]["stderr"].strip() == "kept y"
+    await a.stop_service(name)
+    await a.service_state(name, folder / "saved")
+    assert (await a.service_state(name))["data"] == (folder / "saved").read_bytes() == state
 
 
 @pytest.mark.parametrize("kind", [Mesh, AsyncMesh])

@@ -15,18 +15,51 @@ from protocols.bounds import GUARDIANS_MAX, TEXT_MAX
 
 
 class StartServiceRequest(Request, frozen=True):
-    """A request to start a service: a stateful program that runs repeatedly over a region. Each
-    run, called a turn, reads the previous state and outputs the next.
+    """A request to start a service: a stateful program that runs repeatedly. Each run, called a
+    turn, reads the previous state and outputs the next.
     """
 
     service: str
     """Name of the service: 1 to 24 lower-case letters, digits and hyphens."""
     spec: JsonObject
-    """Specification of one turn, as a job with a single shard and no input or stages."""
+    """Specification of one turn, as a job with a single shard and no input or stages. Its
+    `limits.wall_s` is the timeout of a turn.
+    """
     every_s: float = 10.0
     """Interval between turns; at least 0.1 seconds."""
     guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] = 1
     """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone."""
+    state: str | None = None
+    """Content id of an uploaded blob that is the first state. It carries no request ids."""
+
+
+class ServiceProgram(msgspec.Struct):
+    """The present program of a service, from which a client can make an update."""
+
+    spec: JsonObject
+    """Specification of one turn."""
+    updates: int
+    """Number of times that the program has been replaced."""
+
+
+class UpdateServiceRequest(Request, frozen=True):
+    """A request to replace a service's program, if the new one passes a trial turn."""
+
+    spec: JsonObject
+    """The whole new specification of a turn. A warning names what only the earlier one had."""
+    every_s: float | None = None
+    """New interval between turns; null to keep it."""
+    updates: Annotated[int, Meta(ge=0, lt=1 << 32)] | None = None
+    """Makes the update conditional: it is refused unless the service has had this many before."""
+    wait_s: float = 180.0
+    """Maximum time to wait. An update that times out may still take effect."""
+
+
+class ServiceStateRequest(Request, frozen=True):
+    """Query for a service's whole state. Read it at once with `GET /v1/blobs/{cid}`."""
+
+    wait_s: float = 30.0
+    """Maximum time for this daemon to fetch the state."""
 
 
 class ServiceSummary(msgspec.Struct):
@@ -84,6 +117,18 @@ class ServiceSummary(msgspec.Struct):
     """Time since the state was produced; null if there is none, or if that is unknown."""
     is_current: bool = True
     """Whether the node that decides the state has reported it. Otherwise there may be a newer."""
+    is_cut: bool = False
+    """Whether the state is longer than `text`."""
+    updates: int = 0
+    """Number of times that the program has been replaced."""
+    ids: int | None = None
+    """Number of request ids that it remembers; null without guardians, or if that is unknown."""
+    ids_max: int | None = None
+    """Number of the latest ids that it is sure to remember; null if `ids` is."""
+    oldest_id_age_s: float | None = None
+    """Age of the oldest remembered id; null if there is none, or if that is unknown."""
+    limitation: str = ""
+    """Human-readable limits that hold until all guardians are upgraded; otherwise empty."""
 
 
 class ServiceTenure(msgspec.Struct):
@@ -103,8 +148,8 @@ class ServiceTenure(msgspec.Struct):
     """Time for which a turn was overdue before this node took over."""
     why: str
     """Reason for the takeover: `begun`, `restarted` (the daemon), `elected` (a new leader),
-    `left` (the previous node left the region), `silent` (it stopped responding), or the error code
-    of a lost turn.
+    `left` (the previous node left the region), `silent` (it stopped responding), `busy` (it had no
+    free slot), or the error code of a lost turn.
     """
 
 
@@ -130,6 +175,8 @@ class AskServiceRequest(Request, frozen=True):
     """Idempotency key for a service with guardians: 1 to 64 ASCII characters without spaces. A
     repeated request gets the first one's answer, at any daemon. It is random by default.
     """
+    whole: bool = False
+    """Whether to fetch a state that is the answer and is cut, for `GET /v1/blobs/{cid}`."""
 
 
 class StopServiceRequest(Request, frozen=True):
@@ -142,13 +189,51 @@ class StopServiceRequest(Request, frozen=True):
 
 
 class ServiceAnswer(msgspec.Struct):
-    """A service's response to a request, which is its state after the turn that processed it."""
+    """A service's response to a request: its line of `$MESHD_ANSWERS`, or else the new state."""
 
     service: str
     """Name of the service."""
     turn: int
     """Number of the turn that processed the request."""
     state: str
-    """Content id of the resulting state."""
+    """Content id of the resulting state; empty if it is no longer known."""
     text: str | None
-    """The first 1,000 bytes of the state; null if they are not UTF-8, or no longer stored."""
+    """The whole line, or the first 1,000 bytes of the state; null if not UTF-8, or forgotten."""
+    is_state: bool = True
+    """Whether the answer is the state, because the program has written no answers."""
+    is_cut: bool = False
+    """Whether the answer is a state that is longer than `text`."""
+    is_forgotten: bool = False
+    """Whether this repeats a request that was applied so long ago that its answer is gone."""
+    warnings: list[str] = []
+    """Warnings for the user."""
+
+
+class ServiceLogEntry(msgspec.Struct):
+    """The outcome and the standard error of one turn of a service."""
+
+    turn: int
+    """Number of the turn. A failed turn has the number of the next one that succeeds."""
+    at: str
+    """Time at which the turn ended."""
+    node_name: str | None
+    """Name of the node that ran the turn; null if that is unknown."""
+    code: str
+    """Error code of a failed turn; otherwise empty."""
+    requests: int
+    """Number of requests in the turn."""
+    is_trial: bool
+    """Whether its output was to be discarded, as in the trial of an update or of a node."""
+    stderr: str
+    """The end of the program's standard error. It begins with `[...]` if it is cut."""
+
+
+class ServiceLog(msgspec.Struct):
+    """The recent turns of a service that have failed or written to standard error."""
+
+    service: str
+    """Name of the service."""
+    turns: list[ServiceLogEntry]
+    """The turns, oldest first."""
+    warnings: list[str]
+    """Warnings for the user."""

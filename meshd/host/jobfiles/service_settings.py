@@ -1,0 +1,86 @@
+"""Compares the jobs of a service before and after an update, so that no setting is lost unnoticed.
+
+A job consists of its program, which an update replaces, and its settings, which clients carry
+over. Both functions take the JSON form of a `JobSpec`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import msgspec
+
+from protocols.errors import InputError
+from protocols.jobspec import JobSpec, Limits, PlacementSpec
+
+SETTINGS = (
+    "accelerator",
+    "deadline_s",
+    "env",
+    "estimate_s",
+    "network",
+    "output_bytes",
+    "priority",
+    "retries",
+    *(f"limits.{key}" for key in Limits.__struct_fields__),
+    *(f"placement.{key}" for key in PlacementSpec.__struct_fields__),
+)
+"""The keys of a job that an update keeps unless it sets them."""
+
+_PROGRAM = ("image", "user", "entrypoint", "shm_mb", "environments")
+"""The optional keys that belong to a job's program, beside its files."""
+
+
+def carry_over(old: dict[str, Any], new: dict[str, Any], reset: Collection[str]) -> dict[str, Any]:
+    """Return `new` with each setting of `old` that it leaves at its default.
+
+    Environment variables are carried over one by one.
+
+    Args:
+        reset: The settings that are not carried over.
+
+    Raises:
+        InputError: "usage" if `reset` names no setting.
+    """
+    if unknown := sorted(set(reset) - set(SETTINGS)):
+        raise InputError("usage", f"cannot reset {unknown[0]!r}; choose from {', '.join(SETTINGS)}")
+    decided = {*reset, *_chosen(new)}
+    if "limits.memory_mb" in decided:
+        decided.add("limits.reserved_mb")
+    merged = dict(new)
+    for path, value in _chosen(old).items():
+        table, _, key = path.rpartition(".")
+        if path == "env" and path not in reset:
+            merged[path] = value | new.get(path, {})
+        elif path not in decided:
+            merged |= {table: merged.get(table, {}) | {key: value}} if table else {key: value}
+    return merged
+
+
+def dropped(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
+    """Name the settings, variables, files and parts of a program that only `old` has."""
+    kept = set(_contents(new))
+    return [each for each in _contents(old) if each not in kept]
+
+
+def _contents(spec: dict[str, Any]) -> list[str]:
+    files = spec.get("files", ())
+    return [
+        *(f"'{key}'" for key in _chosen(spec) if key not in ("env", "limits.reserved_mb")),
+        *(f"'{key}'" for key in _PROGRAM if key in spec),
+        *(f"the variable {name}" for name in spec.get("env", ())),
+        *("its archive of files" if f.get("archive") else f"the file {f['path']}" for f in files),
+    ]
+
+
+def _chosen(spec: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of a job that differ from their defaults."""
+    defaults = msgspec.to_builtins(JobSpec("", "command", ()))
+    values = {path: _value(spec, path) for path in SETTINGS}
+    return {p: value for p, value in values.items() if value not in (None, [], _value(defaults, p))}
+
+
+def _value(spec: dict[str, Any], path: str) -> Any:
+    table, _, key = path.rpartition(".")
+    return (spec.get(table, {}) if table else spec).get(key)

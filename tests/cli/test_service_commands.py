@@ -1,0 +1,101 @@
+"""What the service commands send and print, before a daemon with prepared answers."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from meshd.cli import service_run, services
+from meshd.client.connection import Client
+from meshd.host.jobfiles.service_settings import dropped
+from protocols.errors import InputError, MeshError, NotFound
+
+OPTIONS = "-e A=1 -e B=2 --memory 2G --turn-timeout 10s --label x --on b --network none"
+
+CUT = {"service": "s", "turn": 7, "state": "cid", "text": "12", "is_cut": True}
+
+
+def invoke(command, line: str) -> str:
+    app = typer.Typer()
+    app.command()(command)
+    result = CliRunner().invoke(app, line, catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+@pytest.fixture
+def specs(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
+    """Start a service with `OPTIONS`, and collect its job and those of its updates."""
+    sent = []
+
+    def post(client: Client, path: str, **body: Any) -> dict[str, Any]:
+        sent.append(body["spec"])
+        return {"service": "s", "warnings": []}
+
+    monkeypatch.setattr(Client, "post", post)
+    monkeypatch.setattr(Client, "get", lambda *_: sent and {"spec": sent[-1], "updates": 0})
+    invoke(service_run.run, f"s {OPTIONS} -- cat")
+    return sent
+
+
+def test_an_update_keeps_the_settings_that_it_does_not_give(specs):
+    invoke(service_run.update, "s -e B=3 -- cat")
+    assert specs[1] == specs[0] | {"env": {"A": "1", "B": "3"}}
+    assert dropped(*specs) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "lost"),
+    [
+        ("--turn-timeout 1m", ["'limits.wall_s'"]),
+        ("--network host --reset on", ["'network'", "'placement.nodes'"]),
+        ("--reset env -e B=2", ["the variable A"]),
+    ],
+)
+def test_an_update_can_return_to_a_default(specs, options, lost):
+    invoke(service_run.update, f"s {options} -- cat")
+    assert dropped(*specs) == lost
+
+
+def test_a_reservation_goes_with_its_memory_limit(specs):
+    invoke(service_run.update, "s --memory 100 -- cat")
+    assert ["reserved_mb" in spec["limits"] for spec in specs] == [True, False]
+
+
+def test_a_forgotten_file_or_image_is_named():
+    assert dropped({"files": [{"path": "a"}], "image": {}}, {}) == ["'image'", "the file a"]
+
+
+@pytest.mark.parametrize(
+    "options", ["--reset odd", "--state f", "--region ''", "--turn-timeout 0s"]
+)
+def test_a_bad_option_is_named(specs, options):
+    with pytest.raises(InputError) as refusal:
+        invoke(service_run.update, f"s {options} -- cat")
+    assert options.split()[0] in refusal.value.message
+
+
+def test_a_long_answer_is_printed_whole_or_not_at_all(monkeypatch):
+    def missing(client: Client, cid: str) -> None:
+        raise NotFound("blob-missing", cid)
+
+    monkeypatch.setattr(Client, "post", lambda *_, **body: CUT)
+    monkeypatch.setattr(Client, "blob_chunks", lambda *_: [b"1234", b"56789"])
+    assert invoke(services.ask, "s x") == "123456789\n"
+    monkeypatch.setattr(Client, "blob_chunks", missing)
+    with pytest.raises(MeshError, match="was applied in turn 7"):
+        invoke(services.ask, "s x")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_cut", "is_marked"),
+    [("1\n", False, False), ("1\n2", False, True), ("1" * 41, False, True), ("1", True, True)],
+)
+def test_a_listing_marks_a_cut_state(monkeypatch, text, is_cut, is_marked):
+    row = defaultdict(int, text=text, is_cut=is_cut)
+    monkeypatch.setattr(Client, "get", lambda *_: [row])
+    assert ("(cut)" in invoke(services.ls, "")) == is_marked
