@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from meshd.core import ShardFinished
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.stored_rows import check_rows
 from meshd.scheduler.jobs.guarded.outcomes import (
@@ -28,11 +29,15 @@ from meshd.scheduler.jobs.guarded.record import (
     row_key,
 )
 from protocols.bounds import ROW_BYTES_MAX
+from protocols.errors import MeshError
 from protocols.features import V8
+from protocols.job import TurnOutput
+from protocols.jobspec import ShardSpec
 from protocols.service import ServiceCall
 from protocols.types import SECOND
+from sim.engine.modelled_shards import ModelledWorkers
 from tests.scheduler.jobs.guarded_jobs import full_mesh
-from tests.scheduler.jobs.service_groups import groups, leader, serve, turn
+from tests.scheduler.jobs.service_groups import groups, leader, serve, turn, wanted
 
 TOO_MANY_FOR_INLINE = tuple(map(str, range(INLINE_OUTCOMES_MAX + 1)))
 
@@ -54,18 +59,47 @@ def full_table():
     )
 
 
-def ask(world, *requests, text="pay", wait_s=1, **options):
+def ask(world, *requests, verb="ask", text="pay", wait_s=1, **options):
     """Send requests to the leader, and return the committed outcome of the last one."""
     name = leader(world)
     group = groups(world)[name]
     for request in requests:
         call = ServiceCall(
-            world.now, "ask", group.id, request, text, group.committed.turn, **options
+            world.now, verb, group.id, request, text, group.committed.turn, **options
         )
         world.inject(world.host(name), ServiceCalled((world.host(name).id,), call))
         world.run_for(1)
     world.run_for(wait_s * SECOND)
     return group.outcome(requests[-1])
+
+
+def program(world, word):
+    """Return a new program for the service, whose file only the leader has."""
+    name = leader(world)
+    keys = {"model": world.store(name, word.encode()), "shards": (ShardSpec(command=(word,)),)}
+    return msgspec.structs.replace(groups(world)[name].definition.spec, **keys)
+
+
+def update(world, request, spec, **options):
+    every_ns = groups(world)[leader(world)].definition.every_ns
+    return ask(
+        world, request, verb="update", every_ns=every_ns, spec=msgpack.encode(spec), **options
+    )
+
+
+@pytest.fixture
+def answering(monkeypatch):
+    """Make a turn fail on the argument "no", and answer each "pay" with its whole command."""
+    result = ModelledWorkers._result
+
+    def finish(workers, shard, took_ns, code):
+        if "no" in shard.command:
+            return ShardFinished(shard.run, "command-failed", "overdrawn")
+        lines = f"{' '.join(shard.command)}\n" * shard.command.count("pay")
+        output = TurnOutput(lines.encode() or None, "")
+        return dataclasses.replace(result(workers, shard, took_ns, code), turn=output)
+
+    monkeypatch.setattr(ModelledWorkers, "_result", finish)
 
 
 def restart_as(world, name, *, is_old):
@@ -186,3 +220,67 @@ def test_a_guardian_that_was_rolled_back_is_replaced_but_not_by_an_old_node():
     restart_as(world, outsider, is_old=False)
     world.run_for(6 * SECOND)
     assert groups(world).keys() == set("abcd") - {follower}
+
+
+@pytest.mark.long
+def test_an_update_and_earlier_answers_survive_the_leader_and_a_restart(answering):
+    world = serve(full_mesh(), every_s=600)
+    paid = ask(world, "paid")
+    refused = ask(world, "refused", text="no")
+    assert paid.answer == b"pay" and "overdrawn" in refused.message
+    assert update(world, "bad", program(world, "no")).code == "command-failed"
+    spec = program(world, "new")
+    updated = update(world, "good", spec)
+    assert (updated.code, updated.turn, updated.state) == ("", paid.turn, paid.state)
+    world.destroy("a")
+    for name in "bc":
+        world.kill(name)
+        world.restart(name)
+    world.run_for(15 * SECOND)
+    assert update(world, "good", spec) == updated
+    assert (ask(world, "paid"), ask(world, "refused", text="no")) == (paid, refused)
+    assert ask(world, "next", is_anonymous=True).answer == b"new pay"
+    assert [(each.definition.version, each.ids[0]) for each in groups(world).values()] == [
+        (2, 4)
+    ] * 2
+
+
+@pytest.mark.long
+def test_an_update_does_not_count_while_no_majority_has_its_files():
+    world = serve(full_mesh(), every_s=600)
+    for name in "bc":
+        world.set_storage(name, world.host(name).blobs.bytes_used)
+    group = groups(world)["a"]
+    old = group.definition.spec
+    assert update(world, "id", program(world, "new"), wait_s=3) is None
+    assert (
+        group.newest.version == 2 and group.definition.spec == old and old.model in group.held_blobs
+    )
+
+
+@pytest.mark.long
+def test_no_guardian_keeps_the_initial_state_or_the_first_program_for_ever():
+    world = full_mesh(keeps_released_blobs=True)
+    state = world.store("a", b"saved")
+    world.inject(world.host("a"), dataclasses.replace(wanted(world), state=state))
+    world.run_for(1)
+    group = groups(world)["a"]
+    world.run_while(lambda: not group.is_formed, world.now + SECOND)
+    assert [each.committed.state for each in groups(world).values()] == [state] * 3
+    first = (state, group.definition.spec.model)
+    assert all(host.blobs.size(cid) for host in world.hosts.values() for cid in first)
+    update(world, "id", program(world, "new"), wait_s=25)
+    assert not any(host.blobs.size(cid) for host in world.hosts.values() for cid in first)
+
+
+@pytest.mark.long
+def test_an_old_guardian_prevents_answers_and_updates(answering):
+    world = full_mesh()
+    restart_as(world, "b", is_old=True)
+    group = groups(serve(world, every_s=600))["a"]
+    before = group.committed
+    refused = ask(world, "id")
+    assert refused.code == "answers-unsupported" and "upgrade b" in refused.message
+    with pytest.raises(MeshError, match="upgrade b"):
+        world.node("a").guarded.update(group.id, "new", program(world, "new"), 0, world.now)
+    assert group.committed == before and group.newest.is_inline

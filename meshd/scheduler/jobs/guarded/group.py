@@ -205,11 +205,6 @@ class ServiceGroup:
         oldest_at = WITH_ID.oldest_at(self.raft.pending_rows, count)
         return count - WITH_ID.first(count), oldest_at or None
 
-    @property
-    def forgotten_turn(self) -> int:
-        """The turn of the newest request whose id may have been evicted, or -1 if there is none."""
-        return self.forgotten_turn_of(False)
-
     def forgotten_turn_of(self, has_id: bool) -> int:
         """Return the turn of the newest request with or without an id that was evicted, or -1."""
         newest = self.newest

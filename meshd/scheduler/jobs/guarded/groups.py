@@ -19,6 +19,7 @@ from meshd.scheduler.jobs.guarded.group import GUARDIANS_MIN, ServiceGroup
 from meshd.scheduler.jobs.guarded.record import (
     DEFINITION_KEY,
     POINTER_ROW,
+    GroupPointer,
     ServiceDefinition,
     ServiceState,
     TurnResult,
@@ -226,6 +227,7 @@ class ServiceGroups:
     def _after(self, group: ServiceGroup, output: RaftOutput, now: Instant) -> list[Effect]:
         """Update a group's blobs and members after a Raft call, and return all effects."""
         raft = group.raft
+        before = group.pointer
         effects = group.read_rows()
         if group.missing_blobs:
             raft.on_blobs_lost()
@@ -238,15 +240,23 @@ class ServiceGroups:
             group.membership.wanted = group.definition.guardians
             output = output.merge(group.membership.update(raft, find, now))
             effects += [*group.read_rows(), *self._search(group, now)]
-        self._context.holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
-        if group.is_guardian:
-            self._context.holds.mark_states(group.definition.name, [group.newest.blob])
+        self._hold(group, before)
         output = with_append_barrier(raft, output)
         effects += [Persist(row_key(group.id, key), value) for key, value in output.rows.items()]
         effects += [self._send(group, node, message, now) for node, message in output.messages]
         if group.pointer is not None:
             effects += self._on_step(group, now)
         return effects + group.fetch()
+
+    def _hold(self, group: ServiceGroup, before: GroupPointer | None) -> None:
+        """Hold a group's blobs, and keep superseded states and programs from filling the cache."""
+        holds = self._context.holds
+        if before is not None and before.definition.version != group.definition.version:
+            superseded = {*before.definition.spec.cids}.difference(group.definition.spec.cids)
+            holds.mark_states(group.definition.name, sorted(superseded))
+        holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
+        if group.is_guardian:
+            holds.mark_states(group.definition.name, [group.newest.blob])
 
     def _send(
         self, group: ServiceGroup, node: NodeId, message: RaftMessage, now: Instant

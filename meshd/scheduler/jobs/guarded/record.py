@@ -221,17 +221,6 @@ def blobs_in(rows: Rows) -> list[Cid]:
     return [cid for cid in (state_in(rows.get(REGISTER_KEY)).blob, *program) if cid]
 
 
-def turn_fault(spec: JobSpec) -> str:
-    """Return why a job cannot be the turn of a service, or "" if it can."""
-    if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
-        return "a service must be one shard with no input or stages: its input is its state"
-    if spec.reuse:
-        return "a service cannot have 'reuse': every turn has to run"
-    if spec.publish or spec.speculate:
-        return "a service cannot have 'publish' or 'speculate': a turn's output is its state"
-    return ""
-
-
 def row_faults(held: Mapping[str, bytes], new: Mapping[str, bytes]) -> dict[str, str]:
     """Validate `new` rows against those already `held`, and return the errors by row key.
 
