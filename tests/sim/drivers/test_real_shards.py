@@ -183,6 +183,34 @@ def test_a_service_keeps_its_real_state(mesh: Simulation, guardians: int) -> Non
     assert [int(client.ask_service("ledger", text)["text"]) for text in "12"] == [1, 3]
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_turn_has_the_files_environment_and_limits_of_its_job(
+    mesh: Simulation, tmp_path: Path, guardians: int
+) -> None:
+    (tmp_path / "turn.sh").write_text("""
+        for each; do
+            echo "got $each" >&2
+            case $each in hang) sleep 600;; grow) head -c 300000000 /dev/zero | sort;; esac
+            echo "$WORD $each"
+        done >"$MESHD_ANSWERS"
+    """)
+    job = Job(
+        command=["sh", "turn.sh"],
+        files=["turn.sh"],
+        env={"WORD": "hello"},
+        limits=Limits(wall_s=3, memory_mb=32),
+        placement=ON_B,
+    )
+    client = mesh.client("a")
+    client.start_service("greeter", job, every_s=100, guardians=guardians, folder=tmp_path)
+    assert client.ask_service("greeter", "you")["text"] == "hello you"
+    for request, reason in (("grow", "memory"), ("hang", "limit of 3 s")):
+        with pytest.raises(MeshError, match=reason):
+            client.ask_service("greeter", request)
+        assert f"got {request}" in str(client.service_logs("greeter"))
+
+
 def test_a_command_may_have_the_name_of_a_modelled_one(
     mesh: Simulation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
