@@ -333,7 +333,7 @@ class ServiceUpdateWanted:
     spec: bytes
     """The new `protocols.jobspec.JobSpec` of one turn, encoded as msgpack."""
     until: Instant
-    """Time at which the update is refused if its trial turn has not ended."""
+    """Time from which the update is refused if no node is free for its trial turn."""
     every_ns: Duration = 0
     """The new interval between turns, or 0 to keep the present one."""
 

@@ -162,19 +162,19 @@ class TurnDriver(ABC, Generic[Driven]):
 
     def _schedule(self, service: Driven, now: Instant) -> list[Effect]:
         """Start the next turn or a warm standby, if one is due."""
-        is_between_turns = service.row.job is None or service.is_trying_update
-        if service.update is not None and service.update.until <= now and is_between_turns:
-            return self._expire_update(service, now)
         effects: list[Effect] = []
         wanted = partial(self._wanted_sites, service, now)
         effects += self._scheduler.coordinator.scout.look_up(
             wanted, now, (service.name, service.row.node)
         )
         effects += self._leave_busy_node(service, now)
+        if service.row.job is None and (trial := self._start_trial(service, now)):
+            return effects + trial
+        lacks_node = service.row.job is None or (service.is_trying_update and service.is_queued)
+        if service.update is not None and service.update.until <= now and lacks_node:
+            return effects + self._expire_update(service, now)
         if service.row.job is not None:
             return [*effects, *self._prepare_standby(service, now)]
-        if trial := self._start_trial(service, now):
-            return effects + trial
         if service.due_at > now:
             service.look_at = min(service.look_at, service.due_at)
             return effects
@@ -384,8 +384,6 @@ class TurnDriver(ABC, Generic[Driven]):
     def _expire_update(self, service: Driven, now: Instant) -> list[Effect]:
         service.look_at = now + 1  # The next turn starts once the refusal is stored.
         message = "no node was free to try the new program in time"
-        if service.is_trying_update:
-            message = "the trial turn of the new program did not end in time"
         return self._end_update(service, TurnFailure("time-out", message), now)
 
     def _end_update(

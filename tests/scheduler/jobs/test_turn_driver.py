@@ -214,14 +214,27 @@ def test_a_host_without_answers_is_named_if_there_is_no_other(bank):
 def test_an_update_needs_a_good_trial_and_keeps_the_state_but_no_old_blob(bank):
     service = bank.start("a", state=b"saved")
     before = service.row
-    for word, code in (("no", "command-failed"), ("hang", "time-out"), ("new", "")):
+    for word, code in (("no", "command-failed"), ("hang", "wall-limit"), ("new", "")):
         assert service.row.spec == before.spec
         bank.update(word)
-        bank.ask(wait_s=2.5)
+        bank.ask(wait_s=TIMEOUT_S + 1)
         assert service.outcomes[word].code == code and not service.excluded
     assert (service.row.state, service.row.turn, service.row.version) == (before.state, 1, 1)
     assert bank.ask("x", wait_s=60) == [b"x"]
     assert set(bank.world.host("a").blobs.cids()) == {service.row.state, service.row.spec.model}
+
+
+def test_an_update_waits_for_a_long_turn_but_not_for_a_busy_node(bank):
+    service = bank.start("a")
+    bank.ask("hang", wait_s=0.1)
+    bank.update("new")
+    bank.ask(wait_s=4 * TIMEOUT_S)
+    assert service.outcomes["new"].code == ""
+    bank.occupy("a")
+    bank.ask()
+    bank.update("late")
+    bank.ask(wait_s=4)
+    assert service.outcomes["late"].code == "time-out" and service.row.version == 1
 
 
 def test_an_update_repairs_a_program_that_never_got_past_its_initial_state(bank):

@@ -150,7 +150,7 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, outcomes=outcomes[-REQUEST_IDS_MAX:], forgotten_turn=forgotten_turn)
 
     def with_rows(
-        self, held: dict[str, bytes], new: Sequence[RequestOutcome]
+        self, held: Mapping[str, bytes], new: Sequence[RequestOutcome]
     ) -> tuple[ServiceState, dict[str, bytes]]:
         """Add any inline outcomes and then the `new` ones to the windows.
 
@@ -161,7 +161,7 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
             The new value, and the rows that must be proposed together with it.
         """
         written: dict[str, bytes] = {}
-        rows = ChainMap(written, held)
+        rows = ChainMap(written, dict(held))
         with_id = self.with_id
         without_id = self.without_id
         for outcome in (*(self.outcomes or ()), *new):
@@ -231,7 +231,7 @@ def row_faults(held: Mapping[str, bytes], new: Mapping[str, bytes]) -> dict[str,
     if HEAD_KEY in new:
         faults[HEAD_KEY] = "its key is malformed"
     for key in sorted(new):
-        read = _READERS.get(key) or RING_READERS.get(key.rpartition("/")[0], bytes)
+        read = _READERS.get(key) or RING_READERS.get(key.rpartition("/")[0]) or bytes
         try:
             read(new[key])
         except UNREADABLE as error:
