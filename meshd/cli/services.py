@@ -5,6 +5,7 @@ A service is a stateful program that runs periodically and on request. Each run 
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -220,11 +221,23 @@ def ask(
     if json:
         print_json(answer)
     elif not answer.get("is_forgotten"):
-        chunk = b""
-        for chunk in answer_chunks(client, answer):
-            print_bytes(chunk)
-        if not chunk.endswith(b"\n"):
-            print_bytes(b"\n")
+        _print_answer(client, answer)
+
+
+def _print_answer(client: Client, answer: dict[str, Any]) -> None:
+    """Print a whole answer. Text ends with a newline, and binary data never reaches a terminal."""
+    is_text = answer["text"] is not None
+    if not is_text and sys.stdout.isatty():
+        print_line(answer["state"])
+        print_status(
+            "that is the CID of a binary state; save it with: meshd service state NAME -o FILE"
+        )
+        return
+    chunk = b""
+    for chunk in answer_chunks(client, answer):
+        print_bytes(chunk)
+    if is_text and not chunk.endswith(b"\n"):
+        print_bytes(b"\n")
 
 
 def logs(name: Address, home: Home = None, json: Json = False) -> None:
