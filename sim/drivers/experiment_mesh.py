@@ -566,7 +566,7 @@ class ExperimentMesh(MeshObserver):
         """Return the outcome so far of a call to a service: its code, ledger and guardians.
 
         Args:
-            name: The id that `do` returned for `ask-service`, `show-service` or `stop-service`.
+            name: The id that `do` returned for an action such as `ask-service`.
 
         Raises:
             ScenarioError: If no call has this id.

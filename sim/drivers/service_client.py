@@ -14,9 +14,9 @@ from sim.scenario.actions import (
     Serve,
     ShowServiceAction,
     StopServiceAction,
+    UpdateServiceAction,
 )
 from sim.scenario.node_selection import as_names
-from sim.scenario.workload import modelled_service_turn
 from sim.world import World
 
 
@@ -33,6 +33,7 @@ class ServiceClient:
             AskServiceAction: callers.perform,
             ShowServiceAction: callers.perform,
             StopServiceAction: callers.perform,
+            UpdateServiceAction: callers.perform,
             Announce: partial(post_requests, world),
         }
         """The handler of each action type that the client can perform."""
@@ -47,11 +48,7 @@ class ServiceClient:
         world.introduce(world.host(action.source), nodes)
         if node := world.host(action.source).node:
             world.recorder.turns.read(action.source, node)
-        watcher = None
-        if (action.guardians or 1) > 1:
-            world.recorder.ledgers.add_service(modelled_service_turn(world.seed, action)[0])
-            watcher = self._callers.watch_start(action.name)
-        post_requests(world, action, watcher)
+        post_requests(world, action, self._callers.watch_start(action))
         self._service_nodes.add(action.source)
 
     def _service_turns(self) -> int:

@@ -3,38 +3,78 @@
 A modelled turn outputs a hash of the previous state and of its requests, so the states form a hash
 chain. `ModelledLedgers` remembers what each hash was made of, and so can read any state as the list
 of the requests that led to it, whatever the nodes believe.
+
+The text of a request is its id. A second word names the `ProgramFault` that the request causes.
 """
 
 from __future__ import annotations
 
-from meshd.core import RunShard
-from protocols.jobspec import JobSpec
+from dataclasses import replace
+from typing import NamedTuple
+
+from meshd.core import RunShard, ShardFinished
+from protocols.job import TurnOutput
 from protocols.types import Cid
+
+
+class LedgerProgram(NamedTuple):
+    """The behaviour of one version of a modelled service's program."""
+
+    own_words: int = 0
+    """The number of words that precede the requests in a turn's command."""
+    writes_answers: bool = False
+    update: str = ""
+    """The id of the update that brings this program, or "" for a service's first program."""
+    fault: str = ""
+    """The `ProgramFault` of every turn, or "" if the program works."""
+
+
+class _Turn(NamedTuple):
+    previous: Cid | None
+    requests: tuple[str, ...]
+    program: LedgerProgram
 
 
 class ModelledLedgers:
     """Records the turns that workers run, including those whose output is never committed."""
 
     def __init__(self) -> None:
-        self._own_words: dict[Cid | None, int] = {}
-        """The number of words that precede the requests in a turn's command, by program."""
-        self._turns: dict[Cid, tuple[Cid | None, tuple[str, ...]]] = {}
-        """The previous state and the requests from which each state was computed."""
+        self.programs: dict[Cid | None, LedgerProgram] = {}
+        """The programs of all modelled services, by their blobs."""
+        self._turns: dict[Cid, _Turn] = {}
+        """The turn that has computed each state."""
 
-    def add_service(self, turn: JobSpec) -> None:
-        """Record the runs of a service's program from now on."""
-        self._own_words[turn.model] = len(turn.shards[0].command)
+    def faults_of(self, shard: RunShard) -> set[str]:
+        """Return the faults that a run has because of a service's program or its requests."""
+        program = self.programs.get(shard.model)
+        if program is None:
+            return set()
+        texts = shard.command[program.own_words :]
+        return {program.fault, *(text.partition(" ")[2] for text in texts)} - {""}
 
-    def on_output(self, shard: RunShard, output: Cid) -> None:
-        """Record the output of a run, if that is a turn of a service."""
-        if shard.model in self._own_words:
-            requests = shard.command[self._own_words[shard.model] :]
-            self._turns[output] = (shard.inputs[0] if shard.inputs else None, requests)
+    def completed(self, shard: RunShard, finished: ShardFinished) -> ShardFinished:
+        """Record the output of a service's turn, and return its result with any answers."""
+        program = self.programs.get(shard.model)
+        if program is None or finished.output is None:
+            return finished
+        previous = shard.inputs[0] if shard.inputs else None
+        requests = tuple(text.partition(" ")[0] for text in shard.command[program.own_words :])
+        self._turns[finished.output] = _Turn(previous, requests, program)
+        has_extra = "extra-answer" in self.faults_of(shard)
+        if not shard.is_turn or not (program.writes_answers or has_extra):
+            return finished
+        numbered = enumerate(requests, len(self.entries(previous)) + 1)
+        lines = "".join(f"{number}\n" for number, _ in numbered) + "extra\n" * has_extra
+        return replace(finished, turn=TurnOutput(answers=lines.encode()))
 
     def entries(self, state: Cid | None) -> tuple[str, ...]:
         """Return the requests that a state contains, oldest first."""
         entries: list[str] = []
         while state in self._turns:
-            state, requests = self._turns[state]
+            state, requests, _ = self._turns[state]
             entries += reversed(requests)
         return tuple(reversed(entries))
+
+    def program_of(self, state: Cid | None) -> LedgerProgram:
+        """Return the program that has computed a state, or a default one if no turn has."""
+        return self._turns[state].program if state in self._turns else LedgerProgram()

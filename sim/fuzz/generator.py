@@ -57,6 +57,7 @@ from sim.fuzz.applications import application_actions
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.ledger_programs import with_programs
 from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LostDiskScenario
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
@@ -146,6 +147,7 @@ def _generate_without_removal(seed: int) -> GeneratedScenario:
     if seed in LEDGER_SEEDS:
         faults = Counter[str]()
         ledger = ledger_scenario(random_stream(seed, "ledgers"), f"swarm-{seed}", faults)
+        ledger = with_programs(random_stream(seed, "ledger programs"), ledger)
         return GeneratedScenario(seed, ledger, "ledger", faults)
     if seed in CHAIN_SEEDS:
         chain = ChainScenario(random_stream(seed, "chains"))

@@ -32,6 +32,10 @@ LEDGER_SEEDS = range(6_000_000, 7_000_000)
 LEDGER_SOMETIMES = (
     "a guardian took over a service",
     "a request to a service had an unknown outcome",
+    "a service rejected a request",
+    "a service rejected an update",
+    "an updated program took a turn",
+    "a sealed id was repeated",
 )
 """The states that a long campaign of these seeds must reach."""
 

@@ -158,7 +158,7 @@ class UseModel(_Value, frozen=True, tag="use-model"):
 
 
 class AppendToService(_Value, frozen=True, tag="ask-service"):
-    """A request to a service with guardians whose state lists the ids of all its requests."""
+    """A request to a service whose state lists the ids of all its requests."""
 
     service: str
     """A name that no other service of the history has."""
@@ -167,6 +167,16 @@ class AppendToService(_Value, frozen=True, tag="ask-service"):
     """Answer: the turn that has applied the request."""
     entries: tuple[str, ...] = ()
     """Answer: the ids in the state after that turn, oldest first."""
+    bad: bool = False
+    """Whether the program fails every turn that has this request."""
+    program: str = ""
+    """Answer: the id of the update whose program ran that turn, or "" for the first program."""
+    writes_answers: bool = False
+    """Answer: whether that program answers each request with its position, counted from 1."""
+    answer: str | None = None
+    """Answer: the line that the caller got, or None if the state was the answer."""
+    forgotten: bool = False
+    """Answer: whether the caller was told only that the request was applied, and in which turn."""
 
 
 class ReadService(_Value, frozen=True, tag="read-service"):
@@ -177,6 +187,18 @@ class ReadService(_Value, frozen=True, tag="read-service"):
     entries: tuple[str, ...] = ()
     guardians: tuple[str, ...] = ()
     stopped: bool = False
+    program: str = ""
+
+
+class ReplaceProgram(_Value, frozen=True, tag="update-service"):
+    """An update of such a service, under an id that no other update has."""
+
+    service: str
+    id: str
+    bad: bool = False
+    """Whether the new program fails every turn."""
+    turn: int = 0
+    """Answer: the latest turn. No later one may run an earlier program."""
 
 
 class EndService(_Value, frozen=True, tag="stop-service"):
@@ -213,6 +235,7 @@ Value: TypeAlias = (
     | UseModel
     | AppendToService
     | ReadService
+    | ReplaceProgram
     | EndService
     | InjectFault
 )

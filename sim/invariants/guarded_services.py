@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence, Set
+from collections.abc import Iterator, Sequence, Set
 
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.record import TurnResult, read_state
+from meshd.scheduler.jobs.guarded.outcomes import PART_IDS, WITH_ID
+from meshd.scheduler.jobs.guarded.record import UPDATE_KEY, TurnResult, read_definition, state_in
 from meshd.scheduler.replication.register import REGISTER_KEY
-from protocols.types import JobId, NodeId
+from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -27,12 +28,16 @@ class GuardedServiceSafety(Invariant):
         self._committed: dict[tuple[JobId, int], TurnResult] = {}
         self._holders: dict[tuple[JobId, TurnResult], set[NodeId]] = defaultdict(set)
         """The nodes that have ever stored each result of a turn."""
+        self._row_holders: dict[tuple[JobId, bytes], set[NodeId]] = defaultdict(set)
+        """The nodes that have ever stored each sealed part of ids, and each updated program."""
+        self._committed_rows: dict[tuple[JobId, str], bytes] = {}
 
     def after_event(self, host: Host, step: Step) -> None:
         for group in host.running.guarded.view():
             if group.is_guardian:
                 self._check_stored(host, group)
                 self._check_committed(host, group)
+                self._check_rows(host, group)
             if group.raft.is_leader:
                 self._check_leader(host, group)
 
@@ -40,25 +45,44 @@ class GuardedServiceSafety(Invariant):
         self._losses.append(loss)
 
     def _check_stored(self, host: Host, group: ServiceGroup) -> None:
-        result = read_state(group.raft.rows[REGISTER_KEY]).latest
+        result = state_in(group.raft.rows[REGISTER_KEY]).latest
         holders = self._holders[group.id, result]
         if result.state is not None and host.id not in holders:
             holders.add(host.id)
-            has_blob = host.blobs.size(result.state) is not None or waive(
-                self.reached, Waiver.DAMAGED_BLOB, host.blobs.is_lost(result.state)
-            )
+            has_blob = self._has_blob(host, result.state)
             require(has_blob, "a guardian stores a state only with its blob", host.name, result)
 
     def _check_committed(self, host: Host, group: ServiceGroup) -> None:
         result = group.committed
         key = (group.id, result.turn)
         if result.turn and key not in self._committed:
-            holders = len(self._holders[group.id, result])
-            # The group may have gained one member since the commit.
-            is_held = holders > 1 and 2 * holders >= len(group.raft.hard_state.voters)
+            is_held = _is_quorum(group, self._holders[group.id, result])
             require(is_held, "a quorum holds a state before it is committed", host.name, result)
         is_same = self._committed.setdefault(key, result).state == result.state
         require(is_same or self._excuses(group), "a turn has one state", host.name, key)
+
+    def _check_rows(self, host: Host, group: ServiceGroup) -> None:
+        """Check that a sealed part or an update counts only once a quorum stores the same one."""
+        raft = group.raft
+        committed = dict(_named_rows(raft.register.committed))
+        for name, key in _named_rows(raft.rows[REGISTER_KEY]):
+            require(key in raft.rows, "a guardian stores all that its state names", host.name, name)
+            row = raft.rows[key]
+            holders = self._row_holders[group.id, row]
+            if key == UPDATE_KEY and host.id not in holders and not group.is_stopping:
+                has_files = all(self._has_blob(host, cid) for cid in read_definition(row).spec.cids)
+                require(has_files, "a guardian stores an update only with its files", host.name)
+            holders.add(host.id)
+            if name in committed:
+                is_held = (group.id, name) in self._committed_rows or _is_quorum(group, holders)
+                require(is_held, "a quorum holds sealed ids and updates", host.name, name)
+                is_same = self._committed_rows.setdefault((group.id, name), row) == row
+                is_same = is_same or self._excuses(group)
+                require(is_same, "sealed ids and updates never change", host.name, name)
+
+    def _has_blob(self, host: Host, cid: Cid) -> bool:
+        is_stored = host.blobs.size(cid) is not None
+        return is_stored or waive(self.reached, Waiver.DAMAGED_BLOB, host.blobs.is_lost(cid))
 
     def _check_leader(self, host: Host, group: ServiceGroup) -> None:
         key = (group.id, group.raft.hard_state.term)
@@ -69,6 +93,21 @@ class GuardedServiceSafety(Invariant):
 
     def _excuses(self, group: ServiceGroup) -> bool:
         return waive(self.reached, Waiver.LOST_SERVICE, is_beyond_promise(group, self._losses))
+
+
+def _named_rows(register: bytes | None) -> Iterator[tuple[str, str]]:
+    """Yield a unique name and the row key of each sealed part and update that a register counts."""
+    state = state_in(register)
+    assert WITH_ID.sealed is not None
+    for part in WITH_ID.sealed.kept(state.with_id.count // PART_IDS):
+        yield f"part {part}", WITH_ID.sealed.key(part)
+    if state.version != state_in(None).version:
+        yield f"program {state.version}", UPDATE_KEY
+
+
+def _is_quorum(group: ServiceGroup, holders: Set[NodeId]) -> bool:
+    """Return whether some nodes were a majority. The group may have gained one member since."""
+    return len(holders) > 1 and 2 * len(holders) >= len(group.raft.hard_state.voters)
 
 
 def is_beyond_promise(

@@ -1,4 +1,4 @@
-"""`ServiceOutcome`, the answer that a simulated client has had from a service with guardians."""
+"""`ServiceOutcome`, the answer that a simulated client has had from a service."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class ServiceOutcome(msgspec.Struct, frozen=True):
-    """The outcome so far of an `ask-service`, `show-service` or `stop-service`."""
+    """The outcome so far of an action that asks, shows, updates or stops a service."""
 
     asked_s: float
     """Time of the request, in seconds since the start."""
@@ -28,3 +28,9 @@ class ServiceOutcome(msgspec.Struct, frozen=True):
     """Whether the answer came from a leader that a majority follows."""
     is_stopped: bool = False
     """Whether the service has ended."""
+    answer: str | None = None
+    """The line with which the program has answered the request, or None if it has written none."""
+    is_forgotten: bool = False
+    """Whether the request was applied so long ago that its answer is no longer kept."""
+    program: str = ""
+    """The id of the update whose program has computed the state, or "" for the first program."""

@@ -34,6 +34,7 @@ from sim.scenario.actions import (
     RestoreBackup,
     Revoke,
     Rollback,
+    Serve,
     Settled,
     ShareCpu,
     ShowServiceAction,
@@ -42,6 +43,7 @@ from sim.scenario.actions import (
     Submit,
     Swallow,
     Tell,
+    UpdateServiceAction,
     Wipe,
 )
 from sim.scenario.errors import ScenarioError
@@ -80,7 +82,7 @@ _HEAP_ONLY: dict[type[Action], str] = {
     Tell: _LIE,
     **dict.fromkeys(get_args(ApplicationAction), f"it does not model programs or workers{_HEAP}"),
     **dict.fromkeys(
-        (AskServiceAction, ShowServiceAction, StopServiceAction),
+        (AskServiceAction, ShowServiceAction, StopServiceAction, UpdateServiceAction),
         f"reading a ledger needs modelled workers{_HEAP}",
     ),
     Settled: f"invariants need to read the state of modelled nodes{_HEAP}",
@@ -107,8 +109,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
-        case Submit() if action.varying or action.reuse:
-            return f"`reuse` and `varying` need modelled workers{_HEAP}"
+        case Submit(varying=True) | Submit(reuse=str()) | Serve(answers=True):
+            return f"`answers`, `reuse` and `varying` need modelled workers{_HEAP}"
         case Submit() if action.outputs_of:
             return f"a job with `outputs_of` needs a modelled client{_HEAP}"
         case Submit() if action.published:

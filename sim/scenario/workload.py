@@ -21,6 +21,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import (
     DEFAULT_PRIORITY,
     JobSpec,
+    Limits,
     OutputsOf,
     PlacementSpec,
     ShardSpec,
@@ -274,18 +275,23 @@ def _refuse(faults: Iterable[KeyFault]) -> None:
         raise ScenarioError.from_faults([KeyFault((key,), text) for key, text in messages.items()])
 
 
-def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, RepeatedBytes]:
+def modelled_service_turn(
+    seed: int, serve: Serve, update: str = ""
+) -> tuple[JobSpec, RepeatedBytes]:
     """Return the job spec for one turn of a simulated service, and the service's program file.
 
-    A turn runs for exactly its estimated time.
+    A turn runs for exactly its estimated time. Each id of an `update` gives another file.
     """
-    program = _file(seed, serve.program_bytes, "service", serve.name)
+    variant = (update, bool(serve.answers)) if update or serve.answers else ()
+    size = max(serve.program_bytes, PATTERN_BYTES) if variant else serve.program_bytes
+    program = _file(seed, size, "service", serve.name, *variant)
     turn = JobSpec(
         serve.name,
         "onnx",
         (ShardSpec(command=task_command(serve.state_bytes, 0) if serve.state_bytes else ()),),
         model=cid_of_compacted(program),
         estimate_s=serve.estimate_s,
+        limits=Limits(wall_s=serve.turn_timeout_s) if serve.turn_timeout_s else Limits(),
     )
     return turn, program
 

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.guarded.record import ServiceState
+from meshd.scheduler.jobs.guarded import groups
+from meshd.scheduler.jobs.guarded.group import ServiceGroup
+from meshd.scheduler.jobs.guarded.outcomes import OutcomeWindow
+from meshd.scheduler.jobs.guarded.record import DEFINITION_KEY, ServiceState, read_definition
+from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.replication.register import Register
 from sim.fuzz.ledgers import LEDGER_SEEDS
-from tests.mutants.registry import mutant
+from sim.scenario.actions import UpdateServiceAction
+from tests.mutants.registry import mutant, together_with
 from tests.mutants.seed_kinds import SERVICES, SLOWED_SERVICES, SeedKind
 
 LEDGERS = SeedKind(first=LEDGER_SEEDS.start)
+UPDATED_LEDGERS = SeedKind(first=LEDGER_SEEDS.start, action=UpdateServiceAction)
+BUSY_LEDGERS = SeedKind(first=LEDGER_SEEDS.start, has=lambda each: each.timeline[0].every == "1s")
 
 
 @mutant("a turn that is lost is not ended", Services, "_drop", among=SERVICES)
@@ -43,3 +50,31 @@ def request_ids_forgotten(original):
 @mutant("a guardian acknowledges a state without its blob", Register, "defer", among=LEDGERS)
 def state_without_its_blob(original):
     return lambda *arguments: False
+
+
+@mutant("no id is looked up in the sealed parts", OutcomeWindow, "first", among=BUSY_LEDGERS)
+def sealed_ids_ignored(original):
+    return lambda self, count: self.recent.kept(count).start
+
+
+def _with_first_program(group, held=ServiceGroup.held_blobs.fget):
+    """Keep the files of the first program, without which the bug would only stall the service."""
+    first = read_definition(group.raft.rows[DEFINITION_KEY]).spec.cids if group.is_active else ()
+    return [*held(group), *(cid for cid in first if cid in group.raft.register.stored_blobs)]
+
+
+@together_with(ServiceGroup, "held_blobs", property(_with_first_program))
+@mutant("a new leader runs the first program", GuardedServices, "_take_over", among=UPDATED_LEDGERS)
+def update_lost_with_its_leader(original):
+    def take_over(self, group, now):
+        service = original(self, group, now)
+        first = read_definition(group.raft.rows[DEFINITION_KEY])
+        service.row = replace(service.row, spec=first.spec)
+        return service
+
+    return take_over
+
+
+@mutant("a guardian stores an update without its files", groups, "blobs_in", among=UPDATED_LEDGERS)
+def update_without_its_files(original):
+    return lambda rows: original(rows)[:1]

@@ -59,7 +59,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "serve": [{"do": "serve", "from": "a", "every": "1s"}],
     **{
         word: [LEDGER, {"do": word, "from": "c"}]
-        for word in ("ask-service", "show-service", "stop-service")
+        for word in ("ask-service", "show-service", "stop-service", "update-service")
     },
     "standing": [STANDING],
     "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],

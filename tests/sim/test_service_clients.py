@@ -41,6 +41,30 @@ def test_any_node_asks_shows_and_stops_a_ledger(tmp_path):
     assert run(tmp_path, body, **TRIANGLE).counters["service_turns"] == 3
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_modelled_programs_answer_fail_and_are_updated(tmp_path, guardians):
+    body = """
+        async def call(verb, **keys):
+            name = await mesh.do(f"{verb}-service", source="a", **keys)
+            await mesh.run_for(2)
+            return await mesh.answer(name)
+
+        await mesh.run_until(4)
+        assert (await call("ask", count=3)).answer == "3"
+        codes = {"error": "command-failed", "hang": "wall-limit", "extra-answer": "bad-answers"}
+        for fault, code in codes.items():
+            assert (await call("ask", causes=fault)).code == code
+            assert (await call("update", causes=fault)).code == code
+        assert (await call("update")).code == "ok"
+        last = await call("ask")
+        assert (last.program, last.answer, len(last.entries)) == ("call-10", None, 4)
+    """
+    program = {"guardians": guardians, "answers": True, "turn_timeout_s": 0.3, "every": "1m"}
+    timeline = [TRIANGLE["timeline"][0] | program]
+    run(tmp_path, body, **TRIANGLE | {"timeline": timeline, "duration": "25s"})
+
+
 def test_an_unknown_call_is_named(tmp_path):
     with pytest.raises(ScenarioError, match="no call has the id 'x'"):
         run(tmp_path, "await mesh.answer('x')")

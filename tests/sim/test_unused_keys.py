@@ -49,9 +49,10 @@ ALWAYS_USED = {
     "cancel": "job",
     "retry": "job lost",
     "remove": "job outputs",
-    "serve": "name turns every estimate_s state_bytes guardians"
+    "serve": "name turns every estimate_s state_bytes guardians answers turn_timeout_s"
     " program_bytes on region sunlit labels operator spread",
-    "ask-service": "name wait id",
+    "ask-service": "name wait id count causes",
+    "update-service": "name wait answers causes",
     "show-service": "name wait",
     "stop-service": "name wait",
     "publish": "name size_bytes urgent",

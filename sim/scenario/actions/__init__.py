@@ -68,6 +68,7 @@ from sim.scenario.actions.service_calls import (
     ServiceAction,
     ShowServiceAction,
     StopServiceAction,
+    UpdateServiceAction,
 )
 from sim.scenario.actions.workload import (
     Cancel,
@@ -146,6 +147,7 @@ __all__ = [
     "Swallow",
     "Tell",
     "Undrain",
+    "UpdateServiceAction",
     "Wipe",
 ]
 
@@ -161,6 +163,7 @@ Action: TypeAlias = (
     | AskServiceAction
     | ShowServiceAction
     | StopServiceAction
+    | UpdateServiceAction
     | Publish
     | Standing
     | OpenStream

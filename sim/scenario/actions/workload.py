@@ -232,6 +232,10 @@ class Serve(PlacedAction, frozen=True, kw_only=True, tag="serve"):
     """Size of the service's state; 64 by default."""
     guardians: Literal[1, 3, 5, 7] | UnsetType = UNSET
     """Number of nodes that replicate the state. With 3 or more, the service outlives `from`."""
+    answers: bool | UnsetType = UNSET
+    """Whether the program answers each request with its position in the ledger, counted from 1."""
+    turn_timeout_s: Annotated[float, Meta(gt=0, le=86_400)] | UnsetType = UNSET
+    """Time after which a turn is killed, in seconds; 60 by default."""
 
 
 class Publish(TimedAction, frozen=True, kw_only=True, tag="publish"):
