@@ -69,7 +69,8 @@ PATH_PARAMETERS = {
     "letter": "The letter's id, as returned when it was sent.",
     "model": "Name of the served model.",
     "number": "The letter's number in the mailbox.",
-    "service": "Name of the service.",
+    "node": "Id of the node.",
+    "service": "Name or address of the service.",
     "name": "Name of the standing job.",
     "invitation": "Public id of the invitation, as in the `Join` message.",
 }
