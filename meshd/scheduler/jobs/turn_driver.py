@@ -56,10 +56,8 @@ from meshd.scheduler.jobs.service_state import (
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.turn_hosts import TurnHosts, turn_end
-from meshd.scheduler.placement.succession import (
-    AHEAD_NS,
-    longest_stay,
-)
+from meshd.scheduler.placement.job_keys import accepts_single_runs
+from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay
 from protocols.bounds import DEADLINE_S_MAX, TEXT_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, PlacementSpec
@@ -504,6 +502,7 @@ class TurnDriver(ABC, Generic[Driven]):
             turn,
             limits=replace(turn.limits, wall_s=wall_s),
             deadline_s=min(max(turn.deadline_s, wall_s + DEADLINE_MARGIN_S), DEADLINE_S_MAX),
+            verify="none" if accepts_single_runs(turn) else turn.verify,
             name=job,
             sink=self._me,
             placement=PlacementSpec(nodes=(node,)),

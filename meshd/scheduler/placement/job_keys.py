@@ -30,6 +30,8 @@ class KeyRule:
     reason: str
     unless: Callable[[JobSpec], bool] = lambda _: False
     """The test for values, besides the default, that are harmless."""
+    ignored_if: Callable[[JobSpec], bool] = lambda _: False
+    """The test for values that are only ignored, whatever the verdict on the others."""
     code: str = ""
     """The error code, if it is not the usual one for the kind of work."""
 
@@ -52,6 +54,11 @@ def _for_all(rule: KeyRule) -> KeyRow:
 
 def _each(keys: str, row: KeyRow, prefix: str = "") -> dict[str, KeyRow]:
     return {prefix + key: row for key in keys.split()}
+
+
+def accepts_single_runs(spec: JobSpec) -> bool:
+    """Return whether a job accepts at least some results that no second node has confirmed."""
+    return spec.verify.startswith(("none", "spot")) and spec.verify != "spot:1"
 
 
 def _is_unreplicated(spec: JobSpec) -> bool:
@@ -96,7 +103,11 @@ JOB_KEYS: dict[str, KeyRow] = {
     **_each(
         "verify tolerance",
         _row(
-            service=KeyRule("refused", "a turn runs on one node, so no other can confirm it"),
+            service=KeyRule(
+                "refused",
+                "a turn runs on one node, so no other can confirm it",
+                ignored_if=accepts_single_runs,
+            ),
             standing=KeyRule("invalid", "each node runs it alone"),
             executor=KeyRule("refused", "a worker has no output to compare"),
         ),
@@ -188,6 +199,8 @@ def _broken_rules(spec: JobSpec, work: DerivedWork) -> Iterator[tuple[KeyRule, s
         value = _value(spec, key)
         if value is False or value in ("", _value(_DEFAULTS, key)) or rule.unless(spec):
             continue
+        if rule.ignored_if(spec):
+            rule = KeyRule("ignored", rule.reason)
         verb = "ignores" if rule.verdict == "ignored" else "cannot have"
         yield rule, f"{work} {verb} {key.removeprefix('shards.')!r}: {rule.reason}"
 

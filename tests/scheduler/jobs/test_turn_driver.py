@@ -237,6 +237,11 @@ def test_an_update_waits_for_a_long_turn_but_not_for_a_busy_node(bank):
     assert service.outcomes["late"].code == "time-out" and service.row.version == 1
 
 
+def test_spot_checks_stall_no_turn(bank):
+    bank.start(verify="spot:0.999")
+    assert bank.ask("x") == [b"x"]
+
+
 def test_an_update_repairs_a_program_that_never_got_past_its_initial_state(bank):
     saved = bank.start("a", word="no", state=b"saved").row.state
     bank.ask("x", wait_s=40)

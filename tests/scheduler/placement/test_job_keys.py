@@ -51,6 +51,12 @@ def test_each_ignored_key_gets_a_warning():
     assert [each.split("'")[1] for each in warnings] == ["placement.spread", "guardians", "retries"]
 
 
+@pytest.mark.parametrize("keys", [{"verify": "spot:0.1"}, {"tolerance": 0.01}])
+def test_verification_that_lets_some_turns_pass_is_only_ignored(keys):
+    (warning,) = check_keys(job(**keys), "a service")
+    assert warning.startswith(f"a service ignores {next(iter(keys))!r}")
+
+
 def test_failed_nodes_come_last_and_are_tried_in_turn():
     failed = FailedNodes()
     failed.add("a", 20)
