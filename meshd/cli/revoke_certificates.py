@@ -102,7 +102,7 @@ def _revoke_in_mesh(
 def _dependent_services(client: Client, signed: SignedRevocations) -> list[str]:
     """Return the services that the nodes have started. No failure here prevents the revocation."""
     services = []
-    for node in sorted({each.node for each in signed.matching}):
+    for node in sorted({each.node for each in signed.matching if each.node}):
         try:
             found = client.get(f"/v1/certificates/{node}/services")
         except MeshError as error:
