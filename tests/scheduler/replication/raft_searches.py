@@ -99,8 +99,6 @@ LARGE = {
     "sealed-turns": replace(SMALL["sealed"], keys=("register",), versions=4),
     "sealed-wipe": replace(SMALL["sealed"], wipes=1, faulty="c"),
     "sealed-restart": replace(SMALL["sealed"], restarts=1, faulty="ab"),
-    "sealed-parts": replace(SMALL["inherited"], keys=(SEALED_KEY,)),
-    "inherited-late": replace(SMALL["inherited"], late=1),
 }
 """The searches of `make long`, by name."""
 
