@@ -22,7 +22,7 @@ from meshd.node.requests.service_search import (
     ServiceSearch,
     address_of,
 )
-from meshd.scheduler.jobs.guarded.record import REQUEST_IDS_MAX
+from meshd.scheduler.jobs.guarded.outcomes import REQUEST_IDS_MAX
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.forward import site_address
