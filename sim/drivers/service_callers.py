@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from meshd.core.answers import RequestRefusal
 from meshd.core.service_calls import CallService, ServiceReported
 from meshd.orbits.sky import parse_duration
-from meshd.scheduler.jobs.services import SERVICE_ROW
+from meshd.scheduler.jobs.service_state import SERVICE_ROW
 from protocols.types import SECOND, Cid, Instant
 from sim.engine.modelled_ledgers import LedgerProgram
 from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted
