@@ -183,6 +183,9 @@ MEMORY = "memory."
 CONFIGURED_MEMORY = "memory.set."
 """Prefix of the feature `memory.set.MB`, which gives the memory that a node was told to offer."""
 
+TRANSFER_MEMORY = "transfer."
+"""Prefix of the feature `transfer.MB`, which gives a node's memory budget for data in flight."""
+
 PREFERRED_ACCELERATORS = ("tensorrt", "cuda", "migraphx", "rocm", "coreml", "openvino")
 """The known accelerators (ONNX Runtime execution providers), most preferred first."""
 

@@ -17,6 +17,7 @@ from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.routing.router import Router
 from meshd.routing.steady_clock import SteadyClock
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import NodeId
 
 
@@ -33,6 +34,7 @@ class NodeContext:
     clocks: ClockOffsets
     steady: SteadyClock
     pace: Pace
+    budget: TransferBudget
     outages: Outages
     absences: Absences
     local_health: LocalHealth
@@ -43,8 +45,9 @@ class NodeContext:
     retry_queues: RetryQueues
 
 
-def new_context(router: Router) -> NodeContext:
+def new_context(router: Router, budget: TransferBudget = DEFAULT_BUDGET) -> NodeContext:
     """Return the context of a node that has this router and no blobs yet."""
+    router.directory.budgets[router.directory.me] = budget
     pins = PinSet(router.steady)
     return NodeContext(
         me=router.directory.me,
@@ -53,6 +56,7 @@ def new_context(router: Router) -> NodeContext:
         clocks=router.clocks,
         steady=router.steady,
         pace=router.pace,
+        budget=budget,
         outages=router.outages,
         absences=Absences(router),
         local_health=router.local_health,

@@ -103,6 +103,7 @@ from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, NodeMem
 from protocols.forward import Authenticator
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
+from protocols.transfer_budget import TRANSFER_MEMORY_MB, TransferBudget
 from protocols.types import Cid, Duration, Instant, NodeId
 
 RESERVED_PORTS = tuple(topic for topic in SUBSCRIBERS if isinstance(topic, str))
@@ -180,6 +181,13 @@ class NodeConfig:
     """The limits beyond which the node removes its oldest published files."""
     result_retention: Retention = KEEP_ALL
     """The limits on the results of all ordinary jobs here, and on those of each standing job."""
+    transfer_memory_mb: int = TRANSFER_MEMORY_MB
+    """The memory budget for data in flight, in mebibytes."""
+
+    @property
+    def budget(self) -> TransferBudget:
+        """The windows that follow from `transfer_memory_mb`."""
+        return TransferBudget(self.transfer_memory_mb)
 
     @property
     def is_relay(self) -> bool:
@@ -193,7 +201,7 @@ class NodeConfig:
         craft = self.work.craft
         slot_w = None if craft is None else craft.slot_w(self.work.slots)
         memory = NodeMemory(self.work.memory_mb, self.work.is_memory_configured)
-        features = self.features + memory.features
+        features = self.features + memory.features + self.budget.features
         return Presence(
             self.name, self.site, addresses, idle, certificate, self.labels, slot_w, features
         )
@@ -256,7 +264,7 @@ class Node:
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
-        self.context = context = new_context(self.router)
+        self.context = context = new_context(self.router, config.budget)
         self.trust = Trust(me, config.trust, verifier, self.router.steady)
         self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)

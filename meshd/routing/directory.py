@@ -16,6 +16,7 @@ from protocols.abilities import Ability
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget, budget_in
 from protocols.types import Duration, Instant, NodeId
 
 
@@ -36,6 +37,8 @@ class Directory:
         """The nodes that count as gone because they have left. Only messages tell them apart."""
         self.grew_at: Instant = 0
         """The time at which the router last added a member that was not known before."""
+        self.budgets: dict[NodeId, TransferBudget] = {}
+        """The transfer budgets that are known at first hand, which no presence overrides."""
         self._sites = SiteDirectory(self.members)
 
     # --- changes --------------------------------------------------------------------------------
@@ -112,6 +115,13 @@ class Directory:
         """Return whether a node has an ability. An unknown node has those that are assumed."""
         member = self.members.get(node)
         return ability.is_assumed if member is None else ability.feature in member.presence.features
+
+    def budget_of(self, node: NodeId) -> TransferBudget:
+        """Return a node's transfer budget. An unknown node has the default, the smallest one."""
+        if node in self.budgets:
+            return self.budgets[node]
+        member = self.members.get(node)
+        return DEFAULT_BUDGET if member is None else budget_in(member.presence.features)
 
     def lacking(self, ability: Ability) -> list[NodeId]:
         """Return the members that do not have an ability."""

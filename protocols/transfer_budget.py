@@ -1,0 +1,107 @@
+"""A node's memory budget for data in flight, from which every window of a transfer is derived.
+
+Daemons, simulated packets and simulated flows all read their limits here. A node advertises only
+the size of its budget, so the proportions are part of the protocol.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
+
+from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.features import FEATURE_LISTS_MAX, TRANSFER_MEMORY
+
+TRANSFER_MEMORY_MB = 64
+"""The default budget in mebibytes. It is also the smallest, so any node can be taken to have it."""
+
+TRANSFER_MEMORY_MB_MAX = 65_536
+"""The largest budget in mebibytes, which fills a link of 1 Tbit/s with a round trip of 130 ms."""
+
+
+@dataclass(frozen=True, order=True)
+class TransferBudget:
+    """The limits on data in flight, each of which is proportional to `memory_mb`.
+
+    Budgets are ordered by size. Whatever two nodes share, such as a link, has the `min` of theirs.
+    """
+
+    memory_mb: int = TRANSFER_MEMORY_MB
+
+    def scale(self, default_limit: int) -> int:
+        """Return the value of a limit under this budget, given its value under the default one."""
+        return default_limit * self.memory_mb // TRANSFER_MEMORY_MB
+
+    @cached_property
+    def custody_bytes(self) -> int:
+        """Maximum total payload size of the packets that a node holds in custody."""
+        return self.scale(64 << 20)
+
+    @cached_property
+    def custody_packets(self) -> int:
+        """Maximum number of packets that a node holds in custody."""
+        return self.scale(4_096)
+
+    @cached_property
+    def bulk_bytes(self) -> int:
+        """The part of `custody_bytes` that bulk packets may fill."""
+        return self.custody_bytes // 2
+
+    @cached_property
+    def bulk_packets(self) -> int:
+        """The part of `custody_packets` that bulk packets may fill."""
+        return self.custody_packets // 2
+
+    @cached_property
+    def link_bytes(self) -> int:
+        """Maximum send window of a link: the bytes that the neighbour has not acknowledged."""
+        return self.scale(16 << 20)
+
+    @cached_property
+    def outbox_bytes(self) -> int:
+        """Capacity of a link's send queue. It exceeds the window, as overflow closes the link."""
+        return self.scale(20 << 20)
+
+    @cached_property
+    def yamux_bytes(self) -> int:
+        """Maximum yamux receive window of a high-latency link."""
+        return self.scale(8 << 20)
+
+    @cached_property
+    def server_pieces(self) -> int:
+        """Maximum number of served pieces of blobs that the first hop has not acknowledged."""
+        return self.scale(24 << 20) // CHUNK_BYTES_MAX
+
+    @cached_property
+    def server_peer_pieces(self) -> int:
+        """The part of `server_pieces` for one requester, so that it cannot block the others."""
+        return self.link_bytes // CHUNK_BYTES_MAX
+
+    @cached_property
+    def receiver_pieces(self) -> int:
+        """Maximum request window, in pieces. A server queues as many requests for each node."""
+        return self.scale(64 << 20) // CHUNK_BYTES_MAX
+
+    @cached_property
+    def burst_pieces(self) -> int:
+        """Maximum initial request window, in pieces, on a route whose rates are known."""
+        return self.scale(6 << 20) // CHUNK_BYTES_MAX
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """The features that advertise this budget. The default needs none."""
+        return () if self == DEFAULT_BUDGET else (f"{TRANSFER_MEMORY}{self.memory_mb}",)
+
+
+DEFAULT_BUDGET = TransferBudget()
+"""The budget of a node that advertises none."""
+
+
+@lru_cache(FEATURE_LISTS_MAX)
+def budget_in(features: tuple[str, ...]) -> TransferBudget:
+    """Return the budget that a node advertises among its features, clamped to the valid range."""
+    for name in features:
+        size = name.removeprefix(TRANSFER_MEMORY)
+        if name.startswith(TRANSFER_MEMORY) and size.isdecimal():
+            return TransferBudget(max(TRANSFER_MEMORY_MB, min(int(size), TRANSFER_MEMORY_MB_MAX)))
+    return DEFAULT_BUDGET
