@@ -7,6 +7,8 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
+
 NodeSelector: TypeAlias = str | tuple[str, ...]
 """One or several node names or wildcard patterns, such as `iridium-4-*`."""
 
@@ -15,6 +17,7 @@ LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
 Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
 MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
+TransferMemory: TypeAlias = Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)]
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
@@ -58,6 +61,7 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     results_max_mb: Mebibytes | UnsetType = UNSET
     labels: Labels | UnsetType = UNSET
     """The labels by which a job or a service can select these nodes."""
+    transfer_memory_mb: TransferMemory | UnsetType = UNSET
 
 
 def daemon_settings(hardware: Hardware) -> dict[str, Any]:

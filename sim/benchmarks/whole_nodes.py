@@ -65,7 +65,11 @@ class WholeNodeRun:
         self._hosts = hosts_of(seed, self._mesh.satellites)
         self._plan = frozen_plan(self._mesh)
         options = WorldOptions(
-            roster="all", keeps_released_blobs=True, check_invariants=False, has_flows=True
+            roster="all",
+            keeps_released_blobs=True,
+            check_invariants=False,
+            has_flows=True,
+            transfer_memory_mb=workload.transfer_memory_mb,
         )
         self.world = _BenchmarkWorld(seed, self._plan, options)
         if self.world.flows and workload.input_bytes >= MULTIPATH_BYTES_MIN:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Annotated
 
@@ -17,6 +18,7 @@ from meshd.orbits.sky import format_time
 from meshd.scheduler.placement.own_rule import check_placement
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError
+from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
 from protocols.types import HOUR
 from sim.benchmarks.constellation import RATE_BPS, Layout
 from sim.benchmarks.layout import layout_of
@@ -116,6 +118,15 @@ InputSize = Annotated[
         "workload's own."
     ),
 ]
+TransferMemory = Annotated[
+    int | None,
+    typer.Option(
+        min=TRANSFER_MEMORY_MB,
+        max=TRANSFER_MEMORY_MB_MAX,
+        help="Memory of each whole node for data in flight, in MiB. It needs --whole. "
+        f"Default: {TRANSFER_MEMORY_MB}.",
+    ),
+]
 
 
 def judge(
@@ -131,6 +142,7 @@ def judge(
     undeclared_speeds: UndeclaredSpeeds = False,
     learn: Learn = None,
     input_size: InputSize = None,
+    transfer_memory_mb: TransferMemory = None,
     processes: Processes = 2,
     json: Json = False,
 ) -> None:
@@ -148,22 +160,18 @@ def judge(
     """
     names = _select(policies, list(POLICIES), "policy")
     names = [ORACLE, *(name for name in names if name != ORACLE)]
-    runs: list[PolicyRun] = []
     own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
     layout = _layout(constellation, catalog, link or [])
     chosen = _workloads(worlds, layout, whole)
     workloads = [_variant(each, undeclared_speeds, learn, input_size) for each in chosen]
+    workloads = [_with_memory(each, transfer_memory_mb, whole) for each in workloads]
     if PASSES in chosen and (unfit := [n for n in names if n not in PASS_POLICIES]):
         print_status(f"Left out of the world {PASSES.name}, which has no sunlight: {unfit[0]}.")
     if whole:
         names.append(WHOLE_NODES)
         print_status("Whole nodes use the built-in placement, and need seconds for each satellite.")
-    total = len(workloads) * seeds
     results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
-    for done, result in enumerate(results, 1):
-        runs += result
-        print_status(f"{done} of {total}: {result[0].world}, seed {result[0].seed}")
-    rows = score_rows(runs)
+    rows = score_rows(_collect(results, len(workloads) * seeds))
     if json:
         print_json(rows)
     else:
@@ -222,6 +230,24 @@ def _variant(
         fail(f"--input-size must be {bounds}, not {input_size}", EXIT_USAGE)
     sized = workload.with_inputs_of(size)
     return replace(sized, declares_speeds=not undeclared_speeds, learning_ns=learning_ns)
+
+
+def _with_memory(
+    workload: PlacementWorkload, memory_mb: int | None, whole: bool
+) -> PlacementWorkload:
+    """Return a workload whose nodes have the budget of `--transfer-memory-mb`, if it is given."""
+    if memory_mb and not whole:
+        fail("--transfer-memory-mb needs --whole, because the models have no windows", EXIT_USAGE)
+    return replace(workload, transfer_memory_mb=memory_mb or TRANSFER_MEMORY_MB)
+
+
+def _collect(results: Iterable[list[PolicyRun]], total: int) -> list[PolicyRun]:
+    """Return the runs of all `total` results, and report the progress as each arrives."""
+    runs: list[PolicyRun] = []
+    for done, result in enumerate(results, 1):
+        runs += result
+        print_status(f"{done} of {total}: {result[0].world}, seed {result[0].seed}")
+    return runs
 
 
 def _layout(constellation: str | None, catalog: list[str] | None, link: list[str]) -> Layout | None:

@@ -12,6 +12,7 @@ from meshd.orbits.sky.sky import Kind
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
+from protocols.transfer_budget import TRANSFER_MEMORY_MB
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Hardware, NodeRules, Scenario
 from sim.scenario.topology import Topology
@@ -50,6 +51,7 @@ class Computer(NamedTuple):
     speed: float = 1.0
     storage: Storage = Storage()
     labels: tuple[str, ...] = ()
+    transfer_memory_mb: int = TRANSFER_MEMORY_MB
 
     def work_policy(self, craft: Spacecraft | None = None) -> WorkPolicy:
         """Return the policy of a node whose owner has configured this size and speed.
@@ -69,7 +71,13 @@ class Computer(NamedTuple):
 def default_computer(node: NodeRules, kind: Kind) -> Computer:
     """Return the computer of a satellite or a station that no `[[hardware]]` table names."""
     slots = node.slots if kind == "satellite" else node.ground_slots
-    return Computer(slots, node.memory_mb or 0, node.speed, Storage().with_keys_of(node))
+    return Computer(
+        slots,
+        node.memory_mb or 0,
+        node.speed,
+        Storage().with_keys_of(node),
+        transfer_memory_mb=node.transfer_memory_mb or TRANSFER_MEMORY_MB,
+    )
 
 
 def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
@@ -89,5 +97,6 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 table.speed or before.speed,
                 before.storage.with_keys_of(table),
                 before.labels if table.labels is UNSET else table.labels,
+                table.transfer_memory_mb or before.transfer_memory_mb,
             )
     return computers

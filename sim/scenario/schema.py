@@ -9,7 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from meshd.base.mesh_tables import Cable as Cable
 from meshd.base.mesh_tables import Hardware as Hardware
-from meshd.base.mesh_tables import LinkRate, Mebibytes, Slots
+from meshd.base.mesh_tables import LinkRate, Mebibytes, Slots, TransferMemory
 from meshd.base.mesh_tables import NodePair as NodePair
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
@@ -193,6 +193,11 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Total size of a node's results beyond which it deletes the oldest."""
     certificate_lifetime: str | UnsetType = UNSET
     """Time after the start at which the certificates end (heap driver only). Default: never."""
+    transfer_memory_mb: TransferMemory | UnsetType = UNSET
+    """Memory for data in flight on each node, in mebibytes, which sizes all windows. Default: 64.
+
+    A link uses the smaller budget of its two ends.
+    """
 
     @property
     def certificate_lifetime_ns(self) -> Duration:
