@@ -24,7 +24,6 @@ from meshd.network.blobs.paths import (
     PATHS_NS,
     RTT_MAX_NS,
     WINDOW_FIRST,
-    WINDOW_MAX,
     disjoint_paths,
 )
 from meshd.network.blobs.turns import Rank, shared_link
@@ -33,6 +32,7 @@ from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.flow_arcs import Arc, FlowArcs, Subflow
+from sim.engine.flow_rates import Resource, share_fairly
 from sim.engine.host import Host
 from sim.engine.medium import Medium
 from sim.engine.simulator import Simulator
@@ -77,7 +77,8 @@ class FlowBlobs(Blobs):
     @property
     def window_max(self) -> int:
         """The largest request window that each running fetch can reach, in pieces."""
-        return max(WINDOW_FIRST, WINDOW_MAX // max(1, len(self._running)))
+        budget = self._router.directory.budget_of(self._me)
+        return max(WINDOW_FIRST, budget.receiver_pieces // max(1, len(self._running)))
 
     def review_at(self, fetch: BlobFetch) -> Instant | None:
         """Return when the node will next decide whether a fetch's source is behind a gap."""
@@ -243,14 +244,14 @@ class BlobFlows:
         self._capacities = {arc: self.arcs.capacity(arc, now) for arc in arcs}
         for arc in arcs:
             arc.sent_bytes = arc.link.sent_bytes(arc.side, now)
-        left = self._capacities
+        left: dict[Resource, float] = dict(self._capacities.items())
         for tier in _tiers(self._flows.values()) or [[]]:
             served = [each for flow in tier if self._has_room(flow, left) for each in flow.subflows]
             if served or pushed:
-                left = share_fairly(served + pushed, left)
+                left = share_fairly(served + pushed, left.items())
             pushed = []  # Transfers take no turns, so they belong to the first tier.
 
-    def _has_room(self, flow: BlobFlow, left: dict[Arc, float]) -> bool:
+    def _has_room(self, flow: BlobFlow, left: dict[Resource, float]) -> bool:
         first = flow.subflows[0].arcs[0]
         return left[first] > FULL_SHARE * self._capacities[first]
 
@@ -387,7 +388,9 @@ class BlobFlows:
         sending_ns = ceil(sum(CHUNK_BYTES_MAX / arc.link_rate(now) for arc in arcs))
         rtt_ns = light_ns + sending_ns
         # On a slower path, pieces hold up control messages for long enough to expire leases.
-        return Subflow(arcs, rtt_ns) if rtt_ns <= RTT_MAX_NS else None
+        if rtt_ns > RTT_MAX_NS:
+            return None
+        return Subflow(arcs, rtt_ns, windows=self.arcs.fetch_windows(arcs))
 
     def _is_up(self, arc: Arc, at: Instant) -> bool:
         """Return whether an arc is open at `at`, and has no fault that only packets can show."""
@@ -415,30 +418,3 @@ def _tiers(flows: Iterable[BlobFlow]) -> list[list[BlobFlow]]:
         tiers[0 if flow.arrival is None else ahead[first]].append(flow)
         ahead[first] += flow.arrival is not None
     return [tiers[place] for place in sorted(tiers)]
-
-
-def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> dict[Arc, float]:
-    """Set the max-min fair rate of each subflow, by progressive filling, and return what is left.
-
-    All rates rise together, and a subflow stops rising at its own limit or when one of its arcs is
-    full (Bertsekas and Gallager, Data Networks, 6.5.2).
-    """
-    rising = dict.fromkeys(sorted(subflows, key=lambda subflow: subflow.limit))
-    left = dict(capacities)
-    users: defaultdict[Arc, dict[Subflow, None]] = defaultdict(dict)
-    for subflow in rising:
-        for arc in subflow.arcs:
-            users[arc][subflow] = None
-    while rising:
-        tightest = min(users, key=lambda arc: left[arc] / len(users[arc]))
-        level = max(0.0, left[tightest]) / len(users[tightest])
-        limited = [subflow for subflow in rising if subflow.limit <= level]
-        for subflow in limited or list(users[tightest]):
-            subflow.rate = min(level, subflow.limit)
-            del rising[subflow]
-            for arc in subflow.arcs:
-                left[arc] -= subflow.rate
-                del users[arc][subflow]
-                if not users[arc]:
-                    del users[arc]
-    return left

@@ -1,12 +1,14 @@
-"""The directions of links as the fluid model sees them: their state, capacity and delay."""
+"""The directions of links as the fluid model sees them: their state, delay and windows."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import NamedTuple, TypeAlias
 
-from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
+from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.transfer_budget import TransferBudget
 from protocols.types import SECOND, Duration, Instant, LinkId
 from sim.engine.host import Host
 from sim.engine.medium import Link, Medium
@@ -26,7 +28,10 @@ class FlowArcs:
         if link is None:
             return None
         side = link.side(sender.index)
-        arc = self._arcs.setdefault((link.id, side), Arc(link, side, sender, receiver, 0))
+        arc = self._arcs.get((link.id, side))
+        if arc is None:
+            budget = min(sender.running.context.budget, receiver.config.budget)
+            arc = self._arcs[link.id, side] = Arc(link, side, sender, receiver, budget)
         arc.light_ns = link.channel.light_time(now)
         return arc
 
@@ -56,12 +61,56 @@ class FlowArcs:
         impairment = self._medium.impairment_on(arc.link, arc.side)
         return arc.light_ns + (impairment.delay_ns if impairment else 0)
 
-    def capacity(self, arc: Arc, now: Instant) -> float:
-        """Return the bytes per nanosecond that the link, its faults and its window allow."""
+    def rtt_ns(self, arc: Arc) -> Duration:
+        """Return the time from sending a packet over an arc until its acknowledgement."""
+        return max(1, 2 * self.delay_ns(arc))
+
+    def line_rate(self, arc: Arc, now: Instant) -> float:
+        """Return the bytes per nanosecond that the link and its faults allow."""
         rate = arc.link_rate(now)
         if fault := self._medium.impairment_on(arc.link, arc.side):
             rate *= fault.share_of(rate * 8 * SECOND) * (1 - fault.loss) * (1 - fault.corrupt)
-        return min(rate, LINK_FLIGHT_BYTES_MAX / max(1, 2 * self.delay_ns(arc)))
+        return rate
+
+    def capacity(self, arc: Arc, now: Instant) -> float:
+        """Return the bytes per nanosecond that the link, its faults and its window allow."""
+        return min(self.line_rate(arc, now), arc.budget.link_bytes / self.rtt_ns(arc))
+
+    def custody_windows(self, path: list[Arc]) -> list[WindowUse]:
+        """Return the custody of each sender on a path, which all its links share."""
+        uses = []
+        for arc in path:
+            budget = arc.sender.running.context.budget
+            window = MemoryWindow("custody", arc.sender.index, budget.bulk_bytes, budget.memory_mb)
+            uses.append((window, self.rtt_ns(arc)))
+        return uses
+
+    def fetch_windows(self, path: list[Arc]) -> list[WindowUse]:
+        """Return the custody on the path of a fetch, and the two windows of its source's server."""
+        source = path[0].sender
+        budget = source.running.context.budget
+        uses = self.custody_windows(path)
+        for name, pieces in (
+            ("server", budget.server_pieces),
+            (f"server for {path[-1].receiver.name}", budget.server_peer_pieces),
+        ):
+            window = MemoryWindow(name, source.index, pieces * CHUNK_BYTES_MAX, budget.memory_mb)
+            uses.append((window, self.rtt_ns(path[0])))
+        return uses
+
+
+class MemoryWindow(NamedTuple):
+    """A limit on the bytes in flight, which the host with the index `host` enforces."""
+
+    name: str
+    host: int
+    size_bytes: int
+    memory_mb: int
+    """The budget to which the size is proportional."""
+
+
+WindowUse: TypeAlias = tuple[MemoryWindow, Duration]
+"""A window, and how long each byte stays in it. By Little's law, a flow fills rate times that."""
 
 
 @dataclass(slots=True, eq=False)
@@ -72,7 +121,9 @@ class Arc:
     side: int
     sender: Host
     receiver: Host
-    light_ns: Duration
+    budget: TransferBudget
+    """The smaller budget of the two ends, which sizes the link's send window."""
+    light_ns: Duration = 0
     """The one-way delay when a path was last chosen over this arc."""
     sent_bytes: float = 0.0
     """The bytes that had left the sender when the present rates were set."""
@@ -93,6 +144,7 @@ class Subflow:
     """The rate that the request window allows, in bytes per nanosecond."""
     rate: float = 0.0
     """The max-min fair rate, in bytes per nanosecond."""
+    windows: Sequence[WindowUse] = ()
 
     def free_at(self, now: Instant) -> Instant:
         """Return when the path has sent its frames. Steps before then would move almost nothing."""

@@ -172,7 +172,8 @@ class TransferFlow:
                 return None
             arcs.append(arc)
             delay_ns += self._arcs.delay_ns(arc)
-        return Subflow(arcs, 2 * delay_ns) if arcs else None
+        windows = self._arcs.custody_windows(arcs)
+        return Subflow(arcs, 2 * delay_ns, windows=windows) if arcs else None
 
     def _next_arc(self, host: Host, now: Instant) -> Arc | None:
         """Return the arc on which a node sends the data now, or note when to ask it again."""

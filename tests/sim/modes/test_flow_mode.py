@@ -16,9 +16,9 @@ from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND
 from sim.drivers.discrete_event import build_world
-from sim.engine.blob_flows import share_fairly
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.flow_arcs import Subflow
+from sim.engine.flow_rates import share_fairly
 from sim.engine.repeated_bytes import RepeatedBytes
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import result_rows, summarize_run
@@ -209,7 +209,7 @@ def test_every_subflow_is_at_its_limit_or_the_fastest_on_a_full_arc(seed: int) -
     rng = Random(seed)
     capacities: dict[Any, float] = {arc: rng.uniform(1, 10) for arc in range(6)}
     subflows = [Subflow(rng.sample(list(capacities), 2), 1, rng.uniform(0.1, 3)) for _ in range(12)]
-    share_fairly(subflows, capacities)
+    share_fairly(subflows, capacities.items())
     rates = {arc: [each.rate for each in subflows if arc in each.arcs] for arc in capacities}
     assert all(sum(rates[arc]) <= capacities[arc] + 1e-9 for arc in capacities)
     for each in subflows:
