@@ -18,6 +18,7 @@ These kinds of seeds are special:
   later catalogue.
 - One in 12, except fleets (`--overload`): links of at most 4 Mb/s, which are offered 1.5 to 10
   times their rate.
+- One in 3, except the first 1,000 of each million: larger and unequal budgets for transfers.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
   cores and memory.
@@ -54,6 +55,7 @@ from sim.faults.registry import (
     sample_faults,
 )
 from sim.fuzz.applications import application_actions
+from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
@@ -133,6 +135,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     scenario = drawn.scenario if drawn.shape == "passes" else with_recovery_time(drawn.scenario)
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:
         scenario = with_removal(random_stream(seed, "removals"), scenario)
+    if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:
+        scenario = with_budgets(random_stream(seed, "budgets"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 

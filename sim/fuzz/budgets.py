@@ -1,0 +1,36 @@
+"""Gives the nodes of some generated scenarios unequal memory budgets for transfers."""
+
+from __future__ import annotations
+
+from random import Random
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
+from sim.scenario.schema import Hardware, Scenario
+
+BUDGETS_FIRST_SEED = 1_000
+"""First seed in each million whose nodes may have other budgets than the default."""
+
+BUDGETS_SHARE = 1 / 3
+"""Probability that they do."""
+
+BUDGETS_MB = (TRANSFER_MEMORY_MB, 100, 2_048, TRANSFER_MEMORY_MB_MAX)
+"""The budgets to choose from: both extremes, a typical one, and one that scales unevenly."""
+
+
+def with_budgets(rng: Random, scenario: Scenario) -> Scenario:
+    """Sometimes give each member a random budget, or all nodes of a constellation the same one."""
+    if rng.random() >= BUDGETS_SHARE:
+        return scenario
+    common_mb = rng.choice(BUDGETS_MB[1:])
+    sizes = {name: rng.choice(BUDGETS_MB) for name in scenario.members}
+    tables = (
+        Hardware(name, transfer_memory_mb=mb) for name, mb in sizes.items() if mb != common_mb
+    )
+    return replace(
+        scenario,
+        node=replace(scenario.node, transfer_memory_mb=common_mb),
+        hardware=(*(scenario.hardware or ()), *tables) or UNSET,
+    )
