@@ -17,6 +17,7 @@ from protocols.types import Instant
 from sim.scenario.actions import ACTIONS, Action, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import action_from_mapping
+from sim.scenario.size_limits import check_job_size
 from sim.scenario.times import TIME_KEYS, time_text
 
 
@@ -56,8 +57,8 @@ def checked_action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
     """Create an action, and check its values as those of a scenario's file are checked.
 
     Args:
-        is_bounded: If false, a job may be larger than in a file and have 0 or 1 as a flag, as
-            `submit` has always allowed.
+        is_bounded: If false, a job may have as many shards and stages as a daemon accepts, which
+            is more than in a file, and 0 or 1 as a flag.
     """
     limits = {} if is_bounded else _size_limits()
     large = {k: entry[k] for k in limits if type(entry.get(k)) is int and entry[k] > limits[k]}
@@ -65,16 +66,19 @@ def checked_action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
     entry = entry | {key: bool(entry[key]) for key in flags if entry.get(key) in (0, 1)}
     try:
         action = action_from_mapping(entry | {key: limits[key] for key in large})
+        action = msgspec.structs.replace(action, **large)
+        if isinstance(action, Submit):
+            check_job_size(action)
     except ScenarioError as error:
         raise ScenarioError(f"cannot {entry['do']}: {error.message}") from None
-    return msgspec.structs.replace(action, **large)
+    return action
 
 
 @cache
 def _size_limits() -> dict[str, int]:
-    """Return a file's upper bound for each size of a job that `submit` lets a script exceed."""
+    """Return a file's upper bound for each count of a job that `submit` lets a script exceed."""
     keys = msgspec.json.schema(Submit)["$defs"]["Submit"]["properties"]
-    return {key: keys[key]["maximum"] for key in ("shards", "stages", "model_bytes", "input_bytes")}
+    return {key: keys[key]["maximum"] for key in ("shards", "stages")}
 
 
 def plain_value(value: Any) -> Any:

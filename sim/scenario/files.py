@@ -64,6 +64,7 @@ from sim.scenario.schema import (
     Truth,
 )
 from sim.scenario.script_actions import CALLER
+from sim.scenario.size_limits import check_job_size, with_size_advice
 from sim.scenario.topology import OVERTIME_MAX_NS
 from sim.scenario.workload import check_job
 
@@ -482,6 +483,7 @@ def _check_submit(job: Submit, prefix: str) -> None:
         for key in keys.split() if getattr(job, origin) else ():
             if getattr(job, key) != getattr(plain, key):
                 raise ScenarioError(f"`{origin}` determines this: remove `{key}`", prefix + key)
+    check_job_size(job, prefix)
     with under_key(prefix):
         check_job(job)
 
@@ -528,7 +530,7 @@ def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
 def _convert(data: dict[str, Any], kind: Any) -> Any:
     """Convert data to the type `kind`, or raise a `ScenarioError` with every key that is wrong."""
     if faults := shape_faults(data, kind):
-        raise ScenarioError.from_faults(faults)
+        raise ScenarioError.from_faults([with_size_advice(fault) for fault in faults])
     return msgspec.convert(data, kind)
 
 

@@ -211,6 +211,9 @@ CONSTELLATIONS = (
         "bad-scenario",
     ),
     Limit("runs in a sweep (settings times seeds)", "sim.sweep:TRIALS_MAX", "", "bad-scenario"),
+    Limit(
+        "parts in the inputs of a scenario's job", "sim.scenario:JOB_PARTS_MAX", "", "bad-scenario"
+    ),
     Limit("fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"),
     Limit(
         "size of a script's transfer that moves as letters",

@@ -45,7 +45,7 @@ ALWAYS_USED = {
         for table in ("", "jobs.", "timeline.")
         for part in ("", ".area")
     },
-    "hardware": "nodes",
+    "hardware": "nodes transfer_memory_mb",
     "cancel": "job",
     "retry": "job lost",
     "remove": "job outputs",

@@ -116,6 +116,7 @@ def test_the_command_lists_whole_nodes_beside_the_model() -> None:
         ("--whole --worlds night", "whole nodes cannot run the world night"),
         ("--learn 2h", "--learn must be at most 1h"),
         ("--input-size 2GB", "--input-size must be"),
+        ("--transfer-memory-mb 2048", "needs --whole"),
     ],
 )
 def test_a_variant_that_cannot_run_is_refused(options: str, reason: str) -> None:
