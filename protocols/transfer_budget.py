@@ -18,6 +18,9 @@ TRANSFER_MEMORY_MB = 64
 TRANSFER_MEMORY_MB_MAX = 65_536
 """The largest budget in mebibytes, which fills a link of 1 Tbit/s with a round trip of 130 ms."""
 
+CONTROL_SHARE = 8
+"""Divisor of the custody limits that gives the part reserved for control packets."""
+
 
 @dataclass(frozen=True, order=True)
 class TransferBudget:
@@ -43,6 +46,16 @@ class TransferBudget:
         return self.scale(4_096)
 
     @cached_property
+    def data_bytes(self) -> int:
+        """The part of `custody_bytes` that is not reserved for control packets."""
+        return self.custody_bytes - self.custody_bytes // CONTROL_SHARE
+
+    @cached_property
+    def data_packets(self) -> int:
+        """The part of `custody_packets` that is not reserved for control packets."""
+        return self.custody_packets - self.custody_packets // CONTROL_SHARE
+
+    @cached_property
     def bulk_bytes(self) -> int:
         """The part of `custody_bytes` that bulk packets may fill."""
         return self.custody_bytes // 2
@@ -64,8 +77,8 @@ class TransferBudget:
 
     @cached_property
     def yamux_bytes(self) -> int:
-        """Maximum yamux receive window of a high-latency link."""
-        return self.scale(8 << 20)
+        """Maximum yamux receive window of a high-latency link. It must fit in 32 bits."""
+        return min(self.scale(8 << 20), 1 << 31)
 
     @cached_property
     def server_pieces(self) -> int:

@@ -36,6 +36,7 @@ INHERITED = (
     "label",
     "accelerator",
     "blobs_max_mb",
+    "transfer_memory_mb",
     "log_json",
 )
 """Settings that the local daemons take from `MESHD_*` variables.

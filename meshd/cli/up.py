@@ -118,6 +118,8 @@ SETTINGS: dict[str, Any] = {
     "link": "Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
     "pass_tolerance": "Dial and use the link of a pass for this long before and after its "
     "predicted time, at most 5m; 0s keeps links exactly to the plan. Default: 3m.",
+    "transfer_memory_mb": "Memory budget that sizes the windows of transfers, such as 2G, or in "
+    "MiB. Full buffers take a multiple of it. Default: 64, which is also the minimum.",
     "blobs_max_mb": "Disk space for stored files (blobs), such as 20G, or in MiB. Default: half "
     "of the space that would be free without them, and at least 2048.",
     "files_max_age": "Remove this node's published files at this age, such as 30d. Default: never.",

@@ -18,6 +18,7 @@ from protocols.certificate import CertificateRevocation, Revocations
 from protocols.priority import Priority
 from protocols.record import Body, Record
 from protocols.sky import SkyHoldings, SkyManifest
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import Cid, Duration, Instant, LinkId, NodeId, PacketId
 
 
@@ -113,6 +114,8 @@ class LinkReady:
     """The one-way delay of the link."""
     thin_bps: int | None = None
     """The measured rate of a standing link to the neighbour, or None unless that is thin."""
+    budget: TransferBudget = DEFAULT_BUDGET
+    """The transfer budget that the neighbour has advertised in its hello."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,7 @@ from protocols.errors import MeshError
 from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON
 from protocols.jobspec import CPU
 from protocols.link import Instance
+from protocols.transfer_budget import TransferBudget
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -412,6 +413,7 @@ class Daemon:
             pass_tolerance_ns=parse_duration(config.pass_tolerance),
             file_retention=config.file_retention,
             result_retention=config.result_retention,
+            transfer_memory_mb=config.transfer_memory_mb,
         )
 
     def _machine_features(self) -> list[str]:
@@ -531,6 +533,7 @@ class Daemon:
     async def _listen(self, nursery: trio.Nursery, listen: tuple[str, ...]) -> None:
         shared = self.shared
         held = self.context.light_delay == "held"
+        link_limits = shared.limits.link.sized_for(TransferBudget(self.config.transfer_memory_mb))
         self.links = Libp2pLinks(
             self.identity,
             listen,
@@ -540,7 +543,7 @@ class Daemon:
             requests=self.requests,
             emulate=partial(shared.light_seconds, self) if held else None,
             shaper=self._shaper(),
-            limits=shared.limits,
+            limits=replace(shared.limits, link=link_limits),
             transport=shared.transport(self),
             now=shared.clock.now,
         )

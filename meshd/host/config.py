@@ -35,6 +35,7 @@ from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
+from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
 from protocols.types import HOUR, MINUTE
 
 JOIN_VARIABLE = "MESHD_JOIN"
@@ -273,6 +274,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Path of a file in which to record all events for `meshsim replay`. Disabled by default."""
     record_max_mb: Annotated[int, Meta(ge=1)] = 1_024
     """File size in MB at which recording stops."""
+    transfer_memory_mb: Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)] = (
+        TRANSFER_MEMORY_MB
+    )
+    """Memory budget for data in flight, in MiB, from which all windows of transfers are derived.
+    A daemon whose buffers are all full uses a multiple of it.
+    """
 
     @property
     def site(self) -> str:

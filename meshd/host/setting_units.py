@@ -53,8 +53,8 @@ def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault
                 data[key] = respell(value)
             elif key == "memory":
                 data[key] = _memory(value)
-            elif key.endswith("_max_mb"):
-                data[key] = _disk_space(value)
+            elif key.endswith("_mb"):
+                data[key] = _mebibytes(value)
         except InputError as error:
             faults.append(KeyFault((key,), f"{key}: {error.message}"))
     return faults
@@ -93,7 +93,7 @@ def _memory(text: str) -> str:
     return text
 
 
-def _disk_space(text: str) -> int | str:
+def _mebibytes(text: str) -> int | str:
     """Return a size in MiB. Any other text, such as `1e3` or `null`, is left to validation."""
     with suppress(ValueError):
         return int(text)

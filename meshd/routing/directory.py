@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 
+from meshd.core import LinkLost, LinkReady
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
@@ -38,7 +39,7 @@ class Directory:
         self.grew_at: Instant = 0
         """The time at which the router last added a member that was not known before."""
         self.budgets: dict[NodeId, TransferBudget] = {}
-        """The transfer budgets that are known at first hand, which no presence overrides."""
+        """The transfer budgets of this node and its neighbours, whose presences may be stale."""
         self._sites = SiteDirectory(self.members)
 
     # --- changes --------------------------------------------------------------------------------
@@ -69,6 +70,13 @@ class Directory:
         member = self.unlisted.pop(node, None)
         if member is not None:
             self._sites.remove(member)
+
+    def on_link(self, event: LinkReady | LinkLost) -> None:
+        """Keep the budget from a neighbour's hello for as long as its link is up."""
+        if isinstance(event, LinkReady):
+            self.budgets[event.node] = event.budget
+        elif event.link is not None:
+            self.budgets.pop(event.node, None)
 
     def set_left(self, node: NodeId, *, has_left: bool) -> None:
         """Record whether a node has shut down cleanly or retired."""

@@ -178,6 +178,7 @@ class LatticeRouter(Router):
                 self.node_sites.learn(tag_of(node), site, is_first_hand=True)
                 effects = self.node_sites.store([tag_of(node)])
             case LinkReady() | LinkLost():
+                self.directory.on_link(event)
                 self._on_link(event, now)
             case OutagesChanged():
                 self._update_ready(now)

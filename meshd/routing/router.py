@@ -213,6 +213,7 @@ class Router(ABC):
                 self.directory.set_left(node, has_left=has_left)
                 return self._verdict_changed(node, verdict)
             case LinkReady() | LinkLost():
+                self.directory.on_link(event)
                 return self._link_changed(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 stored = self._remove_member(node, now)

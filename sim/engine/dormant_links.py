@@ -103,6 +103,6 @@ class DormantLinks(LinkLayer):
             sent_at=sent_at,
             answers=answers,
             certificate=host.config.trust.certificate,
-            features=FEATURES,
+            features=FEATURES + host.config.budget.features,
         )
         return protocols.LINK.encode(hello)

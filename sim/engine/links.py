@@ -66,6 +66,7 @@ class LinkLayer:
     def _attach(self, host: Host, link: Link) -> None:
         """Bring up a host's end of a link, without telling its node."""
         host.links[link.id] = link
+        link.transmitters[link.side(host.index)].outbox_bytes = host.config.budget.outbox_bytes
         self._medium.changed_links.add(link.id)
 
     def _detach(self, host: Host, link: LinkId) -> Link | None:

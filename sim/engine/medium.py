@@ -22,11 +22,9 @@ from meshd.base.send_queue import SendQueue
 from meshd.orbits.contacts.access_profile import AccessLink, AccessState
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, Contact, ContactPlan
 from protocols.frame import LENGTH_BYTES
+from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from sim.engine.random_streams import random_bits, random_fraction
-
-OUTBOX_BYTES_MAX = 20_971_520
-"""Capacity of the send queue in each direction of a link, the same as in meshd/host/adapters."""
 
 CABLE_RATE_BPS = GIVEN_RATE_BPS
 """Default data rate of a simulated cable, in bits per second."""
@@ -168,7 +166,7 @@ class Medium:
         transmitter.frames += 1
         depart = transmitter.free_at if transmitter.free_at > now else now
         rate = channel.rate_at(depart, side)
-        room = OUTBOX_BYTES_MAX
+        room = transmitter.outbox_bytes
         share = 1.0
         impairment = self.impairment_on(link, side)
         if impairment is not None:
@@ -352,6 +350,8 @@ class Transmitter:
     """The fraction of the link's rate that a fault left for the latest frame."""
     forgone_bytes: float = 0.0
     """Bytes that the full rate would have sent in addition while a fault slowed frames down."""
+    outbox_bytes: int = DEFAULT_BUDGET.outbox_bytes
+    """The capacity of the send queue, which follows from the sender's transfer budget."""
 
 
 @dataclass(slots=True)

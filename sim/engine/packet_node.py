@@ -170,7 +170,8 @@ class PlannedNeighbours(Neighbours):
                 return [MessageReceived(link, self._node_on(link), protocols.LINK.decode(frame))]
             case LinkUp(link=link, node=node):
                 self._ready[node] = link
-                return [LinkReady(link, node, planned=True, delay_ns=0)]
+                budget = self._router.directory.budget_of(node)
+                return [LinkReady(link, node, planned=True, delay_ns=0, budget=budget)]
             case LinkDown(link=link, code=code):
                 del self._ready[node := self._node_on(link)]
                 return [LinkLost(link, node, expected=True, code=code)]

@@ -174,7 +174,7 @@ class PlannedLinks(FastPath):
         """
         hello = Hello(
             *(VERSION, host.id, host.name, plan.sky_digest, plan.policy_code, False, at, answers),
-            *(host.config.trust.certificate, FEATURES),
+            *(host.config.trust.certificate, FEATURES + host.config.budget.features),
         )
         size = len(protocols.LINK.encode(hello))
         sent = self._medium.transmit(link, link.side(host.index), size, at)

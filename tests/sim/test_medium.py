@@ -7,8 +7,9 @@ from itertools import pairwise
 from sample_worlds import LIGHT, START
 
 from meshd.orbits.contacts import plan_from_contacts
+from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import SECOND, LinkId
-from sim.engine.medium import CABLE_RATE_BPS, OUTBOX_BYTES_MAX, Link, Medium, Transmission
+from sim.engine.medium import CABLE_RATE_BPS, Link, Medium, Transmission
 
 
 def cable(loss: float = 0.0, seed: int = 1) -> tuple[Medium, Link]:
@@ -37,7 +38,7 @@ def test_frames_of_one_way_queue_and_the_other_way_is_free():
 
 def test_a_full_outbox_refuses():
     medium, link = cable()
-    half = OUTBOX_BYTES_MAX // 2 - 8
+    half = DEFAULT_BUDGET.outbox_bytes // 2 - 8
     results = [medium.transmit(link, 0, half, START) for _ in range(3)]
     assert [type(one) for one in results] == [Transmission, Transmission, str]
     assert results[2] == "outbox-full"

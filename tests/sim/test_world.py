@@ -154,7 +154,7 @@ def test_nothing_departs_after_a_contact_has_ended():
 
 def test_an_outbox_that_overflows_ends_the_link(monkeypatch):
     # Flow control keeps nodes well below 4 MiB (test_regressions), so shrink the outbox.
-    monkeypatch.setattr("sim.engine.medium.OUTBOX_BYTES_MAX", 300_000)
+    monkeypatch.setattr("protocols.transfer_budget.TransferBudget.outbox_bytes", 300_000)
     world = cabled("ab")
     world.run_for(SECOND)
     for _ in range(40):

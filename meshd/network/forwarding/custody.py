@@ -14,33 +14,27 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 import protocols
-from meshd.base.waits import REAL_TIME, Pace
+from meshd.base.waits import Pace
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.fair_queue import Key as Key
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
+from meshd.routing.directory import Directory
 from protocols.forward import Packet
 from protocols.priority import Priority
+from protocols.transfer_budget import CONTROL_SHARE as CONTROL_SHARE
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import Instant, NodeId
 
-HELD_MAX = 4_096
-"""Maximum number of packets that a node holds in custody."""
+HELD_MAX = DEFAULT_BUDGET.custody_packets
+"""Maximum number of packets in the custody of a node with the default budget."""
 
-HELD_BYTES_MAX = 64 << 20
-"""Maximum total payload size of the packets that a node holds in custody."""
-
-BULK_SHARE = 2
-"""Divisor of the custody limits for bulk packets: they may fill only half of the store.
-
-This leaves room for control and interactive packets.
-"""
+HELD_BYTES_MAX = DEFAULT_BUDGET.custody_bytes
+"""Maximum total payload size of the packets in the custody of a node with the default budget."""
 
 TIMERS_MAX = 8 * HELD_MAX
-"""Size of the packet timer heap at which it is rebuilt to discard stale entries."""
-
-CONTROL_SHARE = 8
-"""Divisor of the custody limits that gives the part of the store reserved for control packets."""
+"""Size from which the packet timer heap is rebuilt, if most of its entries are stale."""
 
 QUEUE_FACTOR = 4
 """Multiple of the free room that a lane and one source's packets in it may fill, added together.
@@ -130,11 +124,17 @@ class Custody(msgspec.Struct, frozen=True, gc=False):
 class CustodyStore:
     """All packets in this node's custody, with their timers and the lanes that they are in."""
 
-    def __init__(self, pace: Pace = REAL_TIME) -> None:
+    def __init__(self, pace: Pace, directory: Directory) -> None:
         self._pace = pace
+        self._directory = directory
+        self.budget = directory.budget_of(directory.me)
         self.packets: dict[Key, Custody] = {}
         """The held packets in arrival order. Only `add`, `update` and `drop` may modify this."""
-        self.bytes = 0
+        self.surplus: set[Key] = set()
+        """The packets that were stored under a larger budget. They take none of this one's room."""
+        self.count = self.bytes = 0
+        """The number of all other packets, and the size of their payloads."""
+        self._surplus_bytes = 0
         self.bulk_count = self.bulk_bytes = 0
         self.links: dict[NodeId, LinkLanes] = {}
         self.unblocked: dict[NodeId, None] = {}
@@ -154,8 +154,12 @@ class CustodyStore:
 
     def link(self, node: NodeId) -> LinkLanes:
         if node not in self.links:
-            self.links[node] = LinkLanes(self._pace)
+            self.links[node] = LinkLanes(self._pace, self.shared_budget(node))
         return self.links[node]
+
+    def shared_budget(self, node: NodeId) -> TransferBudget:
+        """Return the budget of the link to a neighbour, which is that of its smaller end."""
+        return min(self.budget, self._directory.budget_of(node))
 
     def lane(self, node: NodeId, priority: Priority) -> Lane:
         return self.link(node).lanes[priority]
@@ -187,16 +191,27 @@ class CustodyStore:
         count, size = self._free(packet.priority)
         return count > 0 and len(packet.payload) + tag_bytes <= size
 
+    def may_relay(self, packet: Packet) -> bool:
+        """Return whether there is room for a neighbour's packet.
+
+        The surplus counts against durable packets, or else each restart could add to it.
+        """
+        count, size = self._free(packet.priority)
+        if packet.durable:
+            count -= len(self.surplus)
+            size -= self._surplus_bytes
+        return count > 0 and len(packet.payload) <= size
+
     def _free(self, priority: Priority) -> tuple[int, int]:
         """Return the number of packets and of bytes for which a class still has room."""
-        count = HELD_MAX - len(self.packets)
-        size = HELD_BYTES_MAX - self.bytes
-        if priority is not Priority.CONTROL:
-            count -= HELD_MAX // CONTROL_SHARE
-            size -= HELD_BYTES_MAX // CONTROL_SHARE
+        budget = self.budget
+        if priority is Priority.CONTROL:
+            return budget.custody_packets - self.count, budget.custody_bytes - self.bytes
+        count = budget.data_packets - self.count
+        size = budget.data_bytes - self.bytes
         if priority is Priority.BULK:
-            count = min(count, HELD_MAX // BULK_SHARE - self.bulk_count)
-            size = min(size, HELD_BYTES_MAX // BULK_SHARE - self.bulk_bytes)
+            count = min(count, budget.bulk_packets - self.bulk_count)
+            size = min(size, budget.bulk_bytes - self.bulk_bytes)
         return count, size
 
     def exceeds_share(self, custody: Custody) -> bool:
@@ -242,6 +257,19 @@ class CustodyStore:
         self._count(packet, 1)
         return custody
 
+    def restore(self, packets: list[Packet], now: Instant) -> list[Custody]:
+        """Take custody of all packets that were stored before a restart, like `add`.
+
+        If they no longer fit, they become the `surplus`, so that the node can still communicate.
+        """
+        restored = [self.add(packet, now) for packet in packets]
+        if min(self._free(Priority.BULK)) < 0:
+            for custody in restored:
+                self._count(custody.packet, -1)
+                self.surplus.add(custody.key)
+                self._surplus_bytes += len(custody.packet.payload)
+        return restored
+
     def update(self, custody: Custody) -> None:
         """Replace the state of a held packet, and update its lane and its timer."""
         key = custody.key
@@ -252,7 +280,7 @@ class CustodyStore:
         self.packets[key] = custody
         self._enter(custody)
         heapq.heappush(self.timers, (custody.wake_at, key))
-        if len(self.timers) > TIMERS_MAX:
+        if len(self.timers) > TIMERS_MAX and len(self.timers) > 2 * len(self.packets):
             self.timers = [(custody.wake_at, key) for key, custody in self.packets.items()]
             heapq.heapify(self.timers)
 
@@ -269,7 +297,11 @@ class CustodyStore:
             self.observer(custody, None)
         self._leave(custody, is_served=False)
         packet = custody.packet
-        self._count(packet, -1)
+        if key in self.surplus:
+            self.surplus.remove(key)
+            self._surplus_bytes -= len(packet.payload)
+        else:
+            self._count(packet, -1)
         return packet
 
     def due(self, now: Instant) -> Iterator[Custody]:
@@ -322,6 +354,7 @@ class CustodyStore:
 
     def _count(self, packet: Packet, sign: int) -> None:
         size = sign * len(packet.payload)
+        self.count += sign
         self.bytes += size
         if packet.priority is Priority.BULK:
             self.bulk_count += sign

@@ -81,6 +81,22 @@ class FlowControl:
         self._start_flight(custody, link, hop.node, now + wait_ns + 2 * hop.hop_ns, now)
         return LaneVerdict.SENT
 
+    def on_link_ready(self, node: NodeId, now: Instant) -> None:
+        """Adopt the budget of a new link, as a neighbour may have restarted with another one.
+
+        If it is smaller, the packets for that neighbour are parked, and the caller must route them.
+        As retransmissions they would all pass the window at once.
+        """
+        link = self._custody.links.get(node)
+        if link is None:
+            return
+        budget = self._custody.shared_budget(node)
+        if budget < link.budget:
+            for key in self._custody.bound_for(node):
+                packet = self._custody.packets[key].packet
+                self._custody.update(Custody(packet, None, now, is_parked=True))
+        link.budget = budget
+
     def review_link(self, hop: NextHop, packet: Packet, now: Instant) -> None:
         """Bring the planned rates and the light time of a packet's next link up to date."""
         link = self._custody.link(hop.node)

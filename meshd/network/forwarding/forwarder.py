@@ -89,7 +89,7 @@ REPORT_LIFETIME_NS = 60 * SECOND
 _K = TypeVar("_K")
 
 SEEN_MAX = 16_384
-"""Number of recent packets remembered for duplicate detection, both per hop and on delivery."""
+"""Number of recent packets remembered for duplicate detection, under the default budget."""
 
 TRIES_MAX = 3
 """Number of unacknowledged transmissions to one neighbour after which a packet is rerouted."""
@@ -170,7 +170,8 @@ class Forwarder:
         self._neighbours = neighbours
         self.encryption = encryption
         self._lookups = PresenceLookups(me, router)
-        self._custody = CustodyStore(router.pace)
+        self._custody = CustodyStore(router.pace, router.directory)
+        self._seen_max = self._custody.budget.scale(SEEN_MAX)
         self._flow = FlowControl(router, self._custody)
         self.full_links = FullLinks(me, router, self._custody)
         self._detours = Detours(me, router, self._custody, self.full_links)
@@ -222,6 +223,8 @@ class Forwarder:
             case Started(rows=rows):
                 return self._restore(rows, now)
             case LinkReady() | RoutesChanged() | PathFound():
+                if isinstance(event, LinkReady):
+                    self._flow.on_link_ready(event.node, now)
                 self._detours.on_routes_changed()
                 self.learning.on_routes_changed(now)
                 effects = self._route_all(self._custody.waiting(), now)
@@ -263,8 +266,8 @@ class Forwarder:
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Take custody of the durable packets stored before a restart, and route them."""
         effects: list[Effect] = []
-        for packet in restore_packets(rows):
-            custody = self._custody.add(packet, now)
+        for custody in self._custody.restore(restore_packets(rows), now):
+            packet = custody.packet
             self._remember(self._seen, (packet.id, len(packet.hops) - 1), packet, now)
             effects += self._route(custody, now)
         return effects
@@ -396,7 +399,7 @@ class Forwarder:
         is_transit = not self._router.is_mine(packet.destination)
         if is_transit and self._draining:
             return self._neighbours.send(node, Refused(packet.id, hops, "draining"))
-        if is_transit and not self._custody.has_room(packet):
+        if is_transit and not self._custody.may_relay(packet):
             return self._refuse_for_room(node, packet)
         if packet.source != self._me:
             self._router.clocks.learn(packet.source, ahead_of_source_ns(packet))
@@ -760,8 +763,9 @@ class Forwarder:
             )
         )
 
-    @staticmethod
-    def _remember(memory: OrderedDict[_K, Instant], key: _K, packet: Packet, now: Instant) -> None:
+    def _remember(
+        self, memory: OrderedDict[_K, Instant], key: _K, packet: Packet, now: Instant
+    ) -> None:
         memory[key] = now + packet.expires_at - packet.sent_at
-        if len(memory) > SEEN_MAX:
+        if len(memory) > self._seen_max:
             memory.popitem(last=False)

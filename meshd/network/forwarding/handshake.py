@@ -15,6 +15,7 @@ from protocols import LINK
 from protocols.bounds import TEXT_MAX
 from protocols.errors import ProtocolError
 from protocols.link import VERSION, Bye, Hello, Instance
+from protocols.transfer_budget import budget_in
 from protocols.types import Duration, Instant, LinkId, NodeId
 
 REFUSALS_MAX = 64
@@ -60,7 +61,8 @@ class Neighbour(msgspec.Struct, frozen=True, gc=False):
     def ready_signal(self) -> LinkReady:
         """Return the signal that this link is in use, with its latest measurements."""
         is_planned = not (self.standing or self.is_unforeseen)
-        return LinkReady(self.link, self.node, is_planned, self.delay_ns, self.thin_bps)
+        budget = budget_in(self.features)
+        return LinkReady(self.link, self.node, is_planned, self.delay_ns, self.thin_bps, budget)
 
 
 def are_two_daemons(one: Neighbour, other: Neighbour) -> bool:

@@ -11,6 +11,7 @@ from meshd.base.waits import Pace
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from protocols.forward import Packet
 from protocols.priority import Priority
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 FLIGHT_BYTES_MAX = 1 << 20
@@ -19,10 +20,10 @@ FLIGHT_BYTES_MAX = 1 << 20
 BULK_FLIGHT_FACTOR = 4
 """Factor by which that first window is larger for bulk. It sustains 200 Mb/s over 150 ms."""
 
-LINK_FLIGHT_BYTES_MAX = 16 << 20
-"""Unacknowledged bytes on one link, beyond which each class is held to `FLIGHT_BYTES_MAX`.
+LINK_FLIGHT_BYTES_MAX = DEFAULT_BUDGET.link_bytes
+"""Largest send window for control and interactive packets, whatever the budget.
 
-The sum must stay below the size of a link's send queue, whose overflow closes the link.
+Nothing of its own class overtakes a packet in flight, so more would delay small messages.
 """
 
 FLIGHT_PACKETS_MIN = 2
@@ -75,8 +76,13 @@ def frame_bytes(packet: Packet) -> int:
 class LinkLanes:
     """The three lanes to one neighbour, and what they know about their link."""
 
-    def __init__(self, pace: Pace) -> None:
+    def __init__(self, pace: Pace, budget: TransferBudget = DEFAULT_BUDGET) -> None:
         self.pace = pace
+        self.budget = budget
+        """The smaller of the two nodes' budgets.
+
+        Beyond its `link_bytes` in flight, each class is held to `FLIGHT_BYTES_MAX`.
+        """
         self.lanes = tuple(Lane(self, priority) for priority in Priority)
         self.byte_ns = 0.0
         """The planned time to send one byte to the neighbour, or 0 if the link is not planned."""
@@ -99,6 +105,19 @@ class LinkLanes:
     def has_queue(self) -> bool:
         control, interactive, bulk = self.lanes
         return bool(control.queue.count or interactive.queue.count or bulk.queue.count)
+
+    def has_packets_max(self, priority: Priority) -> bool:
+        """Return whether as many packets are in flight as the smaller node could hold in custody.
+
+        More would overflow its send queue, with the packets or with their acknowledgements.
+        """
+        control, interactive, bulk = self.lanes
+        data_count = interactive.flight_count + bulk.flight_count
+        return (
+            control.flight_count + data_count >= self.budget.custody_packets
+            or (priority is not Priority.CONTROL and data_count >= self.budget.data_packets)
+            or (priority is Priority.BULK and bulk.flight_count >= self.budget.bulk_packets)
+        )
 
     def set_plan(self, byte_ns: tuple[float, float], light_ns: Duration, until: Instant) -> None:
         """Record the planned time of a byte in each direction, and the one-way light time."""
@@ -145,18 +164,24 @@ class Lane:
         if not byte_ns:
             return self._first_window_bytes()
         least = min(WINDOW_BYTES_MIN, self._link.pace.stretch(WINDOW_NS_MAX) / byte_ns)
-        return max(least, min(self._window_ns() / byte_ns, LINK_FLIGHT_BYTES_MAX))
+        return max(least, min(self._window_ns() / byte_ns, self._window_bytes_max()))
+
+    def _window_bytes_max(self) -> int:
+        is_bulk = self._priority is Priority.BULK
+        return self._link.budget.link_bytes if is_bulk else LINK_FLIGHT_BYTES_MAX
 
     def is_full(self, size_bytes: int) -> bool:
         """Return whether a packet must wait until earlier ones have been acknowledged."""
         if self.flight_count < FLIGHT_PACKETS_MIN:
             return False
+        if self._link.has_packets_max(self._priority):
+            return True
         flight_bytes = self.flight_bytes + size_bytes
         if flight_bytes <= FLIGHT_BYTES_MAX and flight_bytes * self.byte_ns <= ALLOWANCE_NS:
             return False  # No window is that small, so it need not be computed.
         if flight_bytes > self._small_window_bytes(size_bytes) and flight_bytes > self.window_bytes:
             return True
-        is_link_full = self._link.flight_bytes + size_bytes > LINK_FLIGHT_BYTES_MAX
+        is_link_full = self._link.flight_bytes + size_bytes > self._link.budget.link_bytes
         return is_link_full and flight_bytes > FLIGHT_BYTES_MAX
 
     def _small_window_bytes(self, size_bytes: int) -> float:
@@ -232,7 +257,7 @@ class Lane:
 
     def drain_byte_ns(self) -> float:
         """Return the time in which a byte leaves the queue, which the largest window may limit."""
-        return max(self.byte_ns, self._link.round_trip_ns / LINK_FLIGHT_BYTES_MAX)
+        return max(self.byte_ns, self._link.round_trip_ns / self._window_bytes_max())
 
     def on_overflow(self, now: Instant) -> None:
         """Record that a packet has found the window full."""

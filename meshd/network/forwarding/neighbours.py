@@ -346,6 +346,7 @@ class Neighbours(DeadlineReporter):
 
     def _hello(self, link: Neighbour, now: Instant, theirs: Hello | None = None) -> bytes:
         sky, policy = self.skies.plan_ids
+        features = self._wanted.features(link.node, self.seeds) if self._instance else FEATURES
         hello = Hello(
             version=VERSION,
             node=self._me,
@@ -355,7 +356,7 @@ class Neighbours(DeadlineReporter):
             standing=link.standing,
             sent_at=now,
             certificate=self._trust.policy.certificate,
-            features=self._wanted.features(link.node, self.seeds) if self._instance else FEATURES,
+            features=features + self._router.directory.budget_of(self._me).features,
         )
         return protocols.LINK.encode(self.skies.answer(hello, theirs, now) if theirs else hello)
 

@@ -173,7 +173,7 @@ async def test_only_a_far_link_gets_a_large_window(
 ) -> None:
     async with session_and_peer() as (session, peer, replies):
         stream = await session.accept_stream()
-        stream.is_link = is_link
+        stream.window_bytes_max = FAR_WINDOW_BYTES_MAX if is_link else WINDOW_BYTES_MAX
         await trio.sleep(0.5 + rtt_s)
         peer.send(HEADER.pack(0, FrameType.PING, Flag.ACK, 0, 0))
         for _ in range(60):

@@ -30,6 +30,7 @@ from protocols.forward import Hop, Packet, authentic
 from protocols.link import VERSION, Hello
 from protocols.priority import Priority
 from protocols.record import Presence
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId, PacketId
 from sim.engine.identity import modelled_authenticator
 from tests.core.trust.trust_policies import open_trust
@@ -60,16 +61,28 @@ def light(a: int, b: int, at: int) -> int:
     return (10 + 5 * (2 in (a, b))) * MILLISECOND
 
 
+def budget_with(**limits: int) -> TransferBudget:
+    """Return the default budget with some of its limits replaced."""
+    budget = TransferBudget()
+    vars(budget).update(limits)
+    return budget
+
+
 class ForwarderHarness:
     """One node's `Forwarder`, together with the `Router` and `Neighbours` that it depends on."""
 
     def __init__(
-        self, me: NodeId, contacts: list[tuple[int, int, int, int]], rate_bps: float = 10e9
+        self,
+        me: NodeId,
+        contacts: list[tuple[int, int, int, int]],
+        rate_bps: float = 10e9,
+        budget: TransferBudget = DEFAULT_BUDGET,
     ) -> None:
         rates = [(rate_bps, rate_bps)] * len(contacts)
         plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END), rates_bps=rates)
         self.me = me
         self.router = PlanRouter(me)
+        self.router.directory.budgets[me] = budget
         self.neighbours = Neighbours(me, "", self.router, open_trust(me))
         encryption = Encryption(self.router, modelled_authenticator(me))
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)

@@ -40,6 +40,7 @@ from tests.network.forwarding.forwarder_harness import (
     ForwarderHarness,
     P,
     arrived,
+    budget_with,
     light,
     packet,
     to,
@@ -261,9 +262,10 @@ def test_malformed_report_is_noted() -> None:
     assert isinstance(note, Note) and note.code == "bad-message"
 
 
-def test_full_store_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HELD_MAX", 3)
-    harness = ForwarderHarness(B, [(0, 1, T0, END), (1, 2, T0 + 50 * SECOND, END)])
+def test_full_store_refuses() -> None:
+    harness = ForwarderHarness(
+        B, [(0, 1, T0, END), (1, 2, T0 + 50 * SECOND, END)], budget=budget_with(custody_packets=3)
+    )
     harness.link(A)
     assert [harness.offer(C, id=f"q{i}") for i in range(3)] == [[], [], []]
     assert harness.offer(C) == [PayloadLost(P, "app", C, "store-full", B)]
@@ -271,9 +273,8 @@ def test_full_store_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     assert harness.get(A, packet(to=B)) == [to(A, Accepted(P, 1)), arrived(A, A, B)]
 
 
-def test_full_store_counts_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HELD_BYTES_MAX", 5)
-    harness = ForwarderHarness(A, LINE)
+def test_full_store_counts_bytes() -> None:
+    harness = ForwarderHarness(A, LINE, budget=budget_with(custody_bytes=5))
     assert (harness.offer(C, id="q1"), harness.offer(C, id="q2")) == ([], [])
     assert harness.offer(C) == [PayloadLost(P, "app", C, "store-full", A)]
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
 from msgspec.structs import replace
 
 from meshd.core import Effect, PayloadAccepted, SendFrame
-from meshd.network.forwarding import custody as limits
 from meshd.network.forwarding.forwarder import BUSY_MAX
 from protocols.forward import Accepted, Refused
 from protocols.priority import Priority
@@ -22,6 +20,7 @@ from tests.network.forwarding.forwarder_harness import (
     D,
     ForwarderHarness,
     P,
+    budget_with,
     packet,
     to,
 )
@@ -41,9 +40,8 @@ def test_bulk_crowds_out_nothing_but_bulk() -> None:
     assert isinstance(next_bulk, SendFrame) and next_bulk.priority is Priority.BULK
 
 
-def test_bulk_fills_half_of_the_store_and_has_to_wait_then(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HELD_BYTES_MAX", 4)
-    harness = ForwarderHarness(B, LINE)
+def test_bulk_fills_half_of_the_store_and_has_to_wait_then() -> None:
+    harness = ForwarderHarness(B, LINE, budget=budget_with(custody_bytes=4))
     harness.link(A)
     bulk = replace(packet(), priority=Priority.BULK)
     assert harness.get(A, replace(bulk, id=PacketId("q"))) == [to(A, Accepted(PacketId("q"), 1))]

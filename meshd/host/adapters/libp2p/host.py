@@ -231,9 +231,9 @@ async def _new_session(network: Any, secured: Any, peer: Any) -> YamuxSession:
     return YamuxSession(secured, peer, channel, secured._drain(None), unread_of_peer)
 
 
-def mark_as_link(stream: Any) -> None:
+def mark_as_link(stream: Any, window_bytes_max: int) -> None:
     """Mark a stream as a link between nodes, so that high latency allows it a larger window."""
-    stream.muxed_stream.is_link = True
+    stream.muxed_stream.window_bytes_max = window_bytes_max
 
 
 async def disable_auto_connect(host: IHost) -> None:

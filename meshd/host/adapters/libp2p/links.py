@@ -515,7 +515,7 @@ class Libp2pLinks:
     def _add_link(
         self, node: NodeId, connection: Connection, raw: INetStream, *, dialled: bool, address: str
     ) -> _Link:
-        mark_as_link(raw)
+        mark_as_link(raw, self.limits.link.window_bytes_max)
         self._last_link += 1
         link = LinkId(self._last_link)
         if self._shaper is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 import trio
@@ -19,6 +19,7 @@ from meshd.host.adapters.libp2p.outbox import Outbox
 from protocols.errors import ProtocolError
 from protocols.frame import FrameDecoder
 from protocols.priority import Priority
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 
 READ_BYTES_MAX = 65_536
 """Maximum number of bytes requested from a stream in one read."""
@@ -94,8 +95,8 @@ class LinkLimits:
     for the emulated delay is full, the link is not read until there is room.
     """
 
-    outbox_frames_max: int = 4096
-    outbox_bytes_max: int = 20_971_520
+    outbox_frames_max: int = DEFAULT_BUDGET.custody_packets
+    outbox_bytes_max: int = DEFAULT_BUDGET.outbox_bytes
     held_frames_max: int = 16_384
     held_bytes_max: int = 16_777_216
     write_seconds_max: float = 15.0
@@ -104,6 +105,17 @@ class LinkLimits:
     """Time allowed for sending the queued frames when a link is closed gracefully."""
     silence_s: float = 5.0
     """Time that it takes to notice a peer's close while the emulated link is cut."""
+    window_bytes_max: int = DEFAULT_BUDGET.yamux_bytes
+    """Maximum yamux receive window, which only a high-latency link may reach."""
+
+    def sized_for(self, budget: TransferBudget) -> LinkLimits:
+        """Return these limits with the send queue and the receive window of a transfer budget."""
+        return replace(
+            self,
+            outbox_frames_max=budget.custody_packets,
+            outbox_bytes_max=budget.outbox_bytes,
+            window_bytes_max=budget.yamux_bytes,
+        )
 
 
 @dataclass(slots=True)

@@ -12,6 +12,7 @@ from libp2p.stream_muxer.exceptions import MuxedStreamEOF, MuxedStreamError, Mux
 
 from meshd.host.adapters.libp2p.secure_socket import NoiseChannel
 from meshd.host.adapters.libp2p.stream import READ_BYTES_MAX, WRITE_BYTES_MAX, YAMUX_STALL_S
+from protocols.transfer_budget import DEFAULT_BUDGET
 
 HEADER = struct.Struct("!BBHII")
 """The header of a yamux frame: version, type, flags, stream id and length."""
@@ -20,12 +21,13 @@ FIRST_WINDOW_BYTES = 256 << 10
 """The window with which each direction of a stream begins, as the specification sets it."""
 
 WINDOW_BYTES_MAX = 1 << 20
-"""Maximum yamux receive window of a stream, except on a high-latency link."""
+"""Maximum yamux receive window of a stream, except on a link that is far or has a large budget."""
 
-FAR_WINDOW_BYTES_MAX = 8 << 20
+FAR_WINDOW_BYTES_MAX = DEFAULT_BUDGET.yamux_bytes
 """Maximum yamux receive window of a link whose round-trip time is at least `FAR_RTT_S`.
 
-The growth beyond `WINDOW_BYTES_MAX` does not count towards the limits on unread data.
+A larger transfer budget raises both limits of a link in proportion. The growth beyond
+`WINDOW_BYTES_MAX` does not count towards the limits on unread data.
 """
 
 FAR_RTT_S = 0.02
@@ -81,8 +83,8 @@ class YamuxStream(IMuxedStream):
 
     def __init__(self, stream_id: int, session: _Session) -> None:
         self.muxed_conn: Any = session
-        self.is_link = False
-        """Whether the stream is a link between nodes, which high latency allows a larger window."""
+        self.window_bytes_max = WINDOW_BYTES_MAX
+        """Maximum receive window at high latency, which is larger for a link between nodes."""
         self.unread = bytearray()
         self.send_window = FIRST_WINDOW_BYTES
         self._id = stream_id
@@ -92,6 +94,9 @@ class YamuxStream(IMuxedStream):
         self._owed_bytes = 0
         """Number of bytes that have been read since the last window update."""
         self._updated_at: float | None = None
+        self._epoch_at = 0.0
+        """The start of the round trip in which `_epoch_bytes` have been read."""
+        self._epoch_bytes = 0
         self._consume: Callable[[bytes | memoryview], bool] | None = None
         self._unsent = memoryview(b"")
         self._has_sent_fin = False
@@ -181,10 +186,23 @@ class YamuxStream(IMuxedStream):
         rtt_s = max(self._session.rtt_s, _RTT_S_MIN)
         is_fast = self._updated_at is None or now - self._updated_at < _GROWTH_RTTS * rtt_s
         self._updated_at = now
-        limit = FAR_WINDOW_BYTES_MAX if self.is_link and rtt_s >= FAR_RTT_S else WINDOW_BYTES_MAX
-        growth = self._receive_window if is_fast and self._receive_window < limit else 0
-        self._receive_window += growth
-        return growth
+        window = self._receive_window
+        usual = FAR_WINDOW_BYTES_MAX if rtt_s >= FAR_RTT_S else WINDOW_BYTES_MAX
+        limit = max(WINDOW_BYTES_MAX, self.window_bytes_max * usual // FAR_WINDOW_BYTES_MAX)
+        if window < limit and (is_fast if window < usual else self._fills_window(rtt_s, now)):
+            self._receive_window = min(2 * window, limit)
+        return self._receive_window - window
+
+    def _fills_window(self, rtt_s: float, now: float) -> bool:
+        """Count the latest reads, and return whether half a window was read in one round trip.
+
+        Heartbeats wait behind all unread data, so a reader that has fallen behind never qualifies.
+        """
+        if now - self._epoch_at > rtt_s or len(self.unread) > WINDOW_BYTES_MAX:
+            self._epoch_at = now
+            self._epoch_bytes = 0
+        self._epoch_bytes += self._owed_bytes
+        return 2 * self._epoch_bytes > self._receive_window
 
     # --- out --------------------------------------------------------------------------------------
 
