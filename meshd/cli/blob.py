@@ -6,12 +6,11 @@ interrupted fetch resumes from the bytes that are already in the store.
 
 from __future__ import annotations
 
-import shutil
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -25,19 +24,22 @@ from meshd.cli.output import (
     Json,
     check_room,
     format_bytes,
+    print_chunks,
     print_outcome,
     print_records,
-    write_file,
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
-from meshd.client.upload import ASKED_FIRST_BYTES, prepare_blobs, upload
+from meshd.client.download import BlobDownload, parts_of
+from meshd.client.upload import ASKED_FIRST_BYTES, upload
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.disk_space import blob_too_large
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status, working
-from meshd.host.jobfiles.content import BlobSet, Content
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
+from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols import cid as cids
-from protocols.errors import InputError, MeshError, NotFound
-from protocols.manifest import MANIFEST_HEAD, FilePart, parts_in
+from protocols.bounds import FILE_BYTES_MAX
+from protocols.errors import InputError
+from protocols.manifest import MANIFEST_HEAD
 
 Cid = Annotated[
     str,
@@ -88,11 +90,12 @@ def put(
 
 
 @contextmanager
-def content_of(path: Path) -> Iterator[Content]:
+def content_of(path: Path, bytes_max: int = FILE_BYTES_MAX) -> Iterator[Content]:
     """Yield the contents of a file, or of stdin for "-". A pipe is copied to a temporary file.
 
     Raises:
-        InputError: "unreadable-file" if the file cannot be read.
+        InputError: "unreadable-file" if the file cannot be read, or "blob-too-large" as soon as a
+            pipe has delivered more than `bytes_max`.
     """
     is_stdin = str(path) == "-"
     path = path.expanduser()
@@ -102,7 +105,12 @@ def content_of(path: Path) -> Iterator[Content]:
     with tempfile.NamedTemporaryFile(prefix="meshd-") as spool:
         try:
             with sys.stdin.buffer if is_stdin else path.open("rb") as source:
-                shutil.copyfileobj(source, spool)
+                while chunk := source.read(READ_BYTES):
+                    if spool.tell() + len(chunk) > bytes_max:
+                        name = "standard input" if is_stdin else path
+                        message = f"{name} exceeds the limit of {bytes_max:,} bytes; split it"
+                        raise InputError("blob-too-large", message)
+                    spool.write(chunk)
             spool.flush()
         except OSError as error:
             raise InputError("unreadable-file", f"cannot read {path}: {error.strerror}") from None
@@ -143,13 +151,16 @@ def get(
     if output is None and source is None and screen:
         raise InputError("usage", "a blob is binary data; write it to a file with -o FILE")
     with TransferProgress(quiet=json) as progress:
-        download = BlobDownload(Client(home), source, progress)
-        chunks = download.chunks(cid, output, read=output is not None or not screen)
-        if output is not None:
-            write_file(output, chunks)
-        else:
-            for chunk in chunks:
-                print_bytes(chunk)
+        download = BlobDownload(Client(home), source, progress.advance)
+        try:
+            if output is not None:
+                write_file(output, download.chunks(cid, partial(check_room, output)))
+            else:
+                print_chunks(download.chunks(cid, read=not screen))
+        except KeyboardInterrupt:
+            if source is not None:
+                _note_interruption(download.facts["bytes"])
+            raise
     if output is None and not screen:
         return
     facts = {"cid": cid, **download.facts, **({"file": str(output.expanduser())} if output else {})}
@@ -157,114 +168,11 @@ def get(
     print_outcome(facts, text, json)
 
 
-def _parts(client: Client, cid: str) -> list[FilePart]:
-    """Return the parts that a large file's manifest lists, or [] if the blob is no manifest."""
-    with closing(client.blob_chunks(cid)) as chunks:
-        head = next(chunks, b"")
-    return parts_in(head) if cids.cid_of(head) == cid else []
-
-
-class BlobDownload:
-    """A download of one blob, or of all parts of a large file in order, with progress reports.
-
-    If `source` names a node, the daemon fetches each blob from that node before it is read.
-    """
-
-    def __init__(self, client: Client, source: str | None, progress: TransferProgress) -> None:
-        self._client = client
-        self._source = source
-        self._progress = progress
-        self._began = time.monotonic()
-        self._done = self._resumed = self._total = 0
-
-    @property
-    def facts(self) -> dict[str, Any]:
-        """Statistics for `--json`: the size and, for a fetch, its source, resumed bytes
-        and time.
-        """
-        seconds = round(time.monotonic() - self._began, 3)
-        fetched = {"from": self._source, "resumed_bytes": self._resumed, "seconds": seconds}
-        return {"bytes": self._done, **(fetched if self._source else {})}
-
-    def chunks(self, cid: str, target: Path | None, *, read: bool) -> Iterator[bytes]:
-        """Yield the contents of a blob or multipart file in chunks.
-
-        Args:
-            cid: The blob, or the manifest of a multipart file.
-            target: The file that the caller will write, or None. Its disk is checked for free space
-                before a multipart file is downloaded.
-            read: If false, only fetch the data into the daemon's store and yield nothing.
-        """
-        with self._fetched(cid):
-            parts = _parts(self._client, cid)
-            if not parts:
-                yield from self._read(cid) if read else ()
-                return
-        self._done = 0
-        self._total = sum(part.size for part in parts)
-        if target is not None:
-            check_room(target, self._total)
-        missing = prepare_blobs(self._client, dict(parts)) if self._source else []
-        if self._source:
-            self._done = self._resumed = sum(part.size for part in parts if part.cid not in missing)
-        for part in parts:
-            with self._fetched(part.cid) if part.cid in missing else nullcontext():
-                yield from self._read(part.cid) if read else ()
-
-    def _read(self, cid: str) -> Iterator[bytes]:
-        for chunk in self._client.blob_chunks(cid):
-            if self._source is None:
-                self._done += len(chunk)
-                if self._total:
-                    self._progress.advance(self._done, self._total)
-            yield chunk
-
-    @contextmanager
-    def _fetched(self, cid: str) -> Iterator[None]:
-        """Make the daemon fetch a blob from the source and keep it until the context exits."""
-        if self._source is None:
-            yield
-            return
-        row: dict[str, Any] = {"event": "", "code": "", "come": 0}
-        done = self._done
-        resumed = self._resumed
-        try:
-            with closing(
-                self._client.lines_of(f"/v1/blobs/{cid}/fetch", node=self._source)
-            ) as rows:
-                for row in rows:
-                    self._done = done + row["come"]
-                    self._resumed = max(self._resumed, resumed + row["resumed"])
-                    if row["event"] != "progress":
-                        break
-                    if row["bytes"] is not None:
-                        self._progress.advance(self._done, self._total or row["bytes"])
-                if row["event"] != "stored":
-                    raise _failure(cid, self._source, row["code"])
-                yield
-        except KeyboardInterrupt:
-            print_status(
-                f"interrupted; the daemon's store keeps {format_bytes(self._done)}, "
-                "and the same command continues from there"
-            )
-            raise
-
-
-def _failure(cid: str, source: str, code: str) -> MeshError:
-    """Return the error to report for a fetch that ended with `code` ("" if the daemon died)."""
-    match code:
-        case "blob-missing":
-            return NotFound(code, f"{source} does not have {cid}")
-        case "hash-mismatch" | "size-changed" | "piece-length":
-            message = f"the data from {source} does not match {cid} and was discarded"
-            return MeshError(code, message)
-        case "store-full" | "blob-too-large":
-            message = f"{cid} does not fit into the daemon's store: see --blobs-max-mb of meshd up"
-            return MeshError(code, message)
-        case "":
-            message = "the daemon stopped; start it, and the same command continues the fetch"
-            return MeshError("daemon-gone", message)
-    return MeshError(code, f"{cid} was not fetched; the same command continues the fetch")
+def _note_interruption(kept_bytes: int) -> None:
+    print_status(
+        f"interrupted; the daemon's store keeps {format_bytes(kept_bytes)}, "
+        "and the same command continues from there"
+    )
 
 
 def keep(
@@ -287,7 +195,7 @@ def keep(
     cids.check(cid, InputError)
     client = Client(home)
     answer = client.post(f"/v1/blobs/{cid}/keep", kept=not drop)
-    for part in _parts(client, cid) if answer["here"] else ():
+    for part in parts_of(client, cid) if answer["here"] else ():
         answer["here"] &= client.post(f"/v1/blobs/{part.cid}/keep", kept=not drop)["here"]
     if json:
         print_json(answer)

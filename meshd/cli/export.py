@@ -21,8 +21,8 @@ from meshd.cli.output import (
     Stations,
     format_bytes,
     print_fields,
-    write_file,
 )
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_warning, working
 from protocols.errors import InputError, MeshError
 from protocols.types import SECOND, Instant

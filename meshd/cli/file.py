@@ -28,6 +28,7 @@ from meshd.host.adapters.terminal import (
     print_warning,
     working,
 )
+from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError
 
 _PATTERN_HELP = "A name, a folder, or a pattern with [a-z], ?, * or **. Quote it."
@@ -56,7 +57,7 @@ def publish(
     """
     if name is None and str(file) == "-":
         raise InputError("usage", "standard input has no name; give one with --name")
-    with content_of(file) as content, working(f"storing {file}"):
+    with content_of(file, BLOB_BYTES_MAX) as content, working(f"storing {file}"):
         info = publish_file(Client(home), file.name if name is None else name, content)
     if json:
         print_json(info)

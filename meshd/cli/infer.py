@@ -15,8 +15,9 @@ import typer
 
 from meshd.cli.model import Name
 from meshd.cli.out_option import is_stdout
-from meshd.cli.output import FAILED, Home, Json, format_count, write_file
+from meshd.cli.output import FAILED, Home, Json, format_count
 from meshd.client.connection import Client, served_path
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.terminal import (
     print_bytes,
     print_json,

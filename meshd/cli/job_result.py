@@ -27,16 +27,16 @@ from meshd.cli.output import (
     check_room,
     format_bytes,
     format_count,
+    print_chunks,
     print_records,
-    write_file,
 )
 from meshd.client.connection import Client, job_path
+from meshd.client.download import is_arrays, save_outputs
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files
 from meshd.core.files import LISTING_HEAD, parse_listing
-from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.terminal import (
-    print_bytes,
     print_json,
     print_status,
     print_warning,
@@ -109,7 +109,7 @@ def result(
     elif output is None and (published := _published(client, job, rows)) is not None:
         _print_published(job, published)
     elif output is None or to_stdout:
-        _print(_joined(client, rows, ""))
+        print_chunks(_printable(_joined(client, rows, "")))
     else:
         with working(f"writing {output}"):
             paths = _write(client, rows, output)
@@ -241,11 +241,11 @@ def _ranges(numbers: list[int]) -> str:
     )
 
 
-def _print(chunks: Iterable[bytes]) -> None:
+def _printable(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         if sys.stdout.isatty() and b"\0" in chunk:
             raise InputError("usage", "the result is not text; write it to a file with -o FILE")
-        print_bytes(chunk)
+        yield chunk
 
 
 def _without_data(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -262,32 +262,13 @@ def _write(client: Client, rows: list[dict[str, Any]], output: str) -> list[Path
         check_room(path, sum(row["bytes"] or 0 for row in rows))
         write_file(path, _joined(client, rows, path.suffix.lower()))
         return [path]
-    try:
-        path.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise unwritable_error(path, error) from None
-    paths = []
-    for row in rows:
-        paths.append(
-            path / f"shard-{row['number']:04d}.{'npz' if _is_arrays(client, row) else 'out'}"
-        )
-        write_file(paths[-1], client.output_chunks(row))
-    return paths
+    return save_outputs(client, rows, path)
 
 
 def _joined(client: Client, rows: list[dict[str, Any]], ending: str) -> Iterator[bytes]:
     """Return the combined output of all shards in chunks, with arrays in the format `ending`."""
-    if not all(_is_arrays(client, row) for row in rows):
+    if not all(is_arrays(client, row) for row in rows):
         return (chunk for row in rows for chunk in client.output_chunks(row))
     from meshd.cli.array_formats import format_outputs  # imports NumPy
 
     return format_outputs((client.output(row) for row in rows), ending)
-
-
-def _is_arrays(client: Client, row: dict[str, Any]) -> bool:
-    """Return whether a shard's output is the arrays of an ONNX model."""
-    if row.get("kind") is not None:
-        return bool(row["kind"] == "onnx")
-    with closing(client.blob_chunks(row["cid"])) as chunks:  # release 0.1.0 reports no kind
-        head = next(chunks, b"")
-    return head.startswith(b"PK\x03\x04") and b"\x93NUMPY" in head

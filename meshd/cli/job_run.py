@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -38,7 +40,7 @@ from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_reuse import describe_reuse
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.job_words import followed_log
-from meshd.cli.output import Home, Json, format_count, print_result
+from meshd.cli.output import Home, Json, format_count, print_chunks, print_result
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
@@ -287,16 +289,31 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     mention_out_files(job, rows)
     if not shown:
         return _print_outputs(client, rows)
-    output = client.output(rows[0])
-    if not output.startswith(shown):
-        if sys.stdout.isatty():
-            print_warning("the final result differs from the output so far; printing it in full")
-        elif not _take_back(len(shown)):
-            cause = "was run again" if state["replaced"] else "rewrote its output or out/result"
-            message = f"{job} {cause}, so what was printed above is not its result"
-            advice = f"the right output: meshd job result {job}"
-            raise MeshError("output-changed", f"{message}; {advice}")
-    print_bytes(output.removeprefix(shown))
+    if _print_rest(client.output_chunks(rows[0]), shown):
+        return
+    if sys.stdout.isatty():
+        print_warning("the final result differs from the output so far; printing it in full")
+    elif not _take_back(len(shown)):
+        cause = "was run again" if state["replaced"] else "rewrote its output or out/result"
+        message = f"{job} {cause}, so what was printed above is not its result"
+        advice = f"the right output: meshd job result {job}"
+        raise MeshError("output-changed", f"{message}; {advice}")
+    _print_outputs(client, rows)
+
+
+def _print_rest(output: Iterable[bytes], shown: bytes) -> bool:
+    """Print what follows `shown` in an output, or return False if it starts differently."""
+    chunks = iter(output)
+    head = b""
+    for chunk in chunks:
+        head += chunk
+        if len(head) >= len(shown):
+            break
+    if not head.startswith(shown):
+        deque(chunks, 0)  # Damage also makes it differ, and is reported after the last chunk.
+        return False
+    print_chunks(chain([head.removeprefix(shown)], chunks))
+    return True
 
 
 def _take_back(size: int) -> bool:
@@ -314,4 +331,4 @@ def _print_outputs(client: Client, rows: list[dict[str, Any]]) -> None:
     """Print the outputs that exist among `rows`, in shard order."""
     for row in rows:
         if row["cid"]:
-            print_bytes(client.output(row))
+            print_chunks(client.output_chunks(row))

@@ -25,10 +25,10 @@ from meshd.cli.output import (
     print_fields,
     print_records,
     split_names,
-    write_file,
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError

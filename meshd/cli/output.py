@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import re
 import shutil
+import sys
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
@@ -14,9 +16,8 @@ import typer
 
 from meshd.base.escaping import for_terminal
 from meshd.base.units import parse_number_or_seconds
-from meshd.host.adapters.atomic_file import replacing_file, unwritable_error
 from meshd.host.adapters.disk_space import free_bytes
-from meshd.host.adapters.terminal import print_json, print_line, print_status
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.errors import InputError, MeshError, NotFound
 
 # --- options --------------------------------------------------------------------------------------
@@ -337,6 +338,14 @@ def _text(value: object) -> str:
     return "-" if value is None else for_terminal(str(value))
 
 
+def print_chunks(chunks: Iterable[bytes]) -> None:
+    """Stream bytes to stdout. On a terminal, a character that spans two chunks stays whole."""
+    if sys.stdout.isatty():
+        chunks = map(str.encode, codecs.iterdecode(chunks, "utf-8", "backslashreplace"))
+    for chunk in chunks:
+        print_bytes(chunk)
+
+
 def check_room(path: Path, size: int) -> None:
     """Check that the disk has room for a file of `size` bytes at `path`.
 
@@ -348,23 +357,6 @@ def check_room(path: Path, size: int) -> None:
     if not is_device and (free := free_bytes(path.parent)) < size:
         message = f"{path} needs {format_bytes(size)}, and its disk has {format_bytes(free)} free"
         raise MeshError("disk-full", message)
-
-
-def write_file(path: Path, chunks: Iterable[bytes]) -> int:
-    """Write a file atomically and return the number of bytes written.
-
-    A device or pipe, such as /dev/stdout, is written to directly.
-
-    Raises:
-        MeshError: "unwritable-file" if the file cannot be written.
-    """
-    path = path.expanduser().resolve()
-    is_device = path.exists() and not path.is_file()  # A device must not be replaced by a file.
-    try:
-        with path.open("wb") if is_device else replacing_file(path) as file:
-            return sum(file.write(chunk) for chunk in chunks)
-    except OSError as error:
-        raise unwritable_error(path, error) from None
 
 
 # --- units ----------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_warning, working
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.service_settings import SETTINGS
-from protocols.bounds import WORK_S_MAX
+from protocols.bounds import BLOB_BYTES_MAX, WORK_S_MAX
 from protocols.errors import InputError
 from protocols.jobspec import Limits
 
@@ -198,7 +198,10 @@ def run(
     keys = _keys(command, program, turn, container)
     with naming_options(keys | {"name": name}, SERVICE_OPTION_OF_KEY):
         spec = _upload(client, name, keys)
-        with content_of(state) if state else nullcontext() as first, working(f"starting {name}"):
+        with (
+            content_of(state, BLOB_BYTES_MAX) if state else nullcontext() as first,
+            working(f"starting {name}"),
+        ):
             answer = request_service(client, name, spec, every_s, guardians, first)
     print_warnings(answer)
     print_outcome(answer, _started(answer, turn.region), json)

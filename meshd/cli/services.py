@@ -21,15 +21,16 @@ from meshd.cli.output import (
     format_bytes,
     format_count,
     format_duration,
+    print_chunks,
     print_fields,
     print_outcome,
     print_records,
     user_column,
-    write_file,
 )
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
 from meshd.client.services import answer_chunks, request_answer, request_state, service_path
+from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.terminal import (
     print_bytes,
     print_json,
@@ -283,8 +284,7 @@ def state(
     chunks = client.blob_chunks(answer["state"])
     if is_printed:
         is_stdout(out, binary=answer["text"] is None)
-        for chunk in chunks:
-            print_bytes(chunk)
+        print_chunks(chunks)
         return
     size = write_file(Path(out), chunks)
     text = f"saved the state after turn {answer['turns']} in {out} ({format_bytes(size)})"

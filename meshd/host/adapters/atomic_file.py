@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -40,6 +40,23 @@ def replacing_file(path: Path, mode: int = 0o666, draft: Path | None = None) -> 
         with suppress(OSError):
             draft.unlink()
         raise
+
+
+def write_file(path: Path, chunks: Iterable[bytes]) -> int:
+    """Write a file atomically and return the number of bytes written.
+
+    A device or pipe, such as /dev/stdout, is written to directly.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
+    path = path.expanduser().resolve()
+    is_device = path.exists() and not path.is_file()  # A device must not be replaced by a file.
+    try:
+        with path.open("wb") if is_device else replacing_file(path) as file:
+            return sum(file.write(chunk) for chunk in chunks)
+    except OSError as error:
+        raise unwritable_error(path, error) from None
 
 
 def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:

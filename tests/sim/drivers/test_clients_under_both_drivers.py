@@ -161,12 +161,13 @@ async def test_letters_carry_their_bytes(a, name, folder):
     assert refusal.value.code == "unknown-node"
 
 
-@covers("submit", "wait", "result", "logs", "outputs", "job", "jobs", "remove_job")
+@covers("submit", "wait", "result", "save_result", "logs", "outputs", "job", "jobs", "remove_job")
 async def test_a_job_moves_large_blobs_both_ways(a, name, folder):
     (folder / "in").write_bytes(data := random.Random(name).randbytes(600_000))
     job = await a.submit(on_b("cat; echo note >&2; echo 1 >out/x", input="in"), folder=folder)
     assert (await a.wait(job))["status"] == (await a.job(job))["status"] == "completed"
     assert await a.result(job) == [data]
+    assert [path.read_bytes() for path in await a.save_result(job, folder / "all")] == [data]
     assert "note" in str(await a.logs(job))
     assert [path.read_text() for path in await a.outputs(job, folder / "out")] == ["1\n"]
     assert job in [row["job"] for row in await a.jobs()]
@@ -190,7 +191,7 @@ async def test_a_cancelled_job_can_be_retried(a, name, folder):
     await a.cancel(job)
 
 
-@covers("publish", "files", "run", "unpublish")
+@covers("publish", "files", "save_blob", "run", "unpublish")
 async def test_a_job_reads_the_published_files_of_all_nodes(a, name, folder):
     await a.publish(f"{name}/own", b"abc")
     await a.send("b", b"xyz", port="camera", stream=name)
@@ -198,6 +199,8 @@ async def test_a_job_reads_the_published_files_of_all_nodes(a, name, folder):
     while len(files := (await a.files(f"{name}/*"))["files"]) < 2:
         await a.read("silence", wait_s=0.1)
     assert [file["node_name"] for file in files] == ["a", "b"]
+    assert await a.save_blob(files[1]["cid"], folder / "far", node="b") == 3
+    assert (folder / "far").read_bytes() == b"xyz"
     job = Job(command=["tr", "a-z", "A-Z"], published=f"{name}/*", guardians=1)
     assert await a.run(job) == [b"ABC", b"XYZ"]
     assert [file["name"] for file in await a.unpublish(f"{name}/*")] == [f"{name}/own"]
@@ -229,6 +232,8 @@ async def test_a_service_outlives_its_program(a, name, folder):
     await a.start_service(name, first, every_s=600, state=state)
     answer = await a.ask_service(name, "x", whole=True)
     assert (answer["text"], answer["is_cut"], answer["data"]) == ("€" * 333, True, state)
+    assert "data" not in await a.ask_service(name, "x", out=folder / "answer")
+    assert (folder / "answer").read_bytes() == state
     script = 'cat; for each; do echo "$WORD $each" | tee -a "$MESHD_ANSWERS" >&2; done'
     updated = await a.update_service(name, Job(command=["sh", "-c", script, "sh"]))
     assert (updated["updates"], updated["warnings"]) == (1, [])

@@ -1,0 +1,179 @@
+"""Streams results, blobs and multipart files from a daemon, and verifies them on the way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, nullcontext
+from pathlib import Path
+from typing import Any
+
+from meshd.client.connection import Client
+from meshd.client.upload import Progress, prepare_blobs
+from meshd.host.adapters.atomic_file import unwritable_error, write_file
+from protocols.cid import check, cid_of
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.manifest import FilePart, parts_in
+
+
+class DownloadCalls:
+    """The part of `Mesh` that saves data to files without holding it in memory."""
+
+    _client: Client
+
+    def save_result(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
+        """Stream each output of a job to a file, and return the paths in shard order.
+
+        A file appears only once it is complete and verified, and replaces one of the same name.
+
+        Args:
+            id: The job's id, or a prefix of it.
+            folder: The destination, with names such as `shard-0000.out`, or `.npz` for a model.
+            partial: Whether to accept a job that has not delivered all of its results.
+
+        Raises:
+            MeshError: "hash-mismatch", "unwritable-file", or an error of `Mesh.result`.
+        """
+        outputs = self._client.outputs(id, partial=partial)
+        rows = [row | {"number": number} for number, row in enumerate(outputs) if row["cid"]]
+        return save_outputs(self._client, rows, Path(folder).expanduser())
+
+    def save_blob(self, cid: str, out: Path | str, *, node: str | None = None) -> int:
+        """Stream a blob or a published file to disk, as `meshd blob get` does; return its size.
+
+        Args:
+            cid: The content identifier, such as the "cid" of a record from `files`.
+            out: The file to write, which appears only once it is complete and verified.
+            node: Name or id of a node from which the daemon first fetches the blob.
+
+        Raises:
+            MeshError: "blob-missing", "hash-mismatch", "store-full" or "unwritable-file".
+        """
+        check(cid, InputError)
+        return write_file(Path(out), BlobDownload(self._client, node).chunks(cid))
+
+
+def save_outputs(client: Client, rows: list[dict[str, Any]], folder: Path) -> list[Path]:
+    """Write each `JobOutput` to a file that is named after its "number", and return the paths."""
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise unwritable_error(folder, error) from None
+    paths = []
+    for row in rows:
+        ending = "npz" if is_arrays(client, row) else "out"
+        paths.append(folder / f"shard-{row['number']:04d}.{ending}")
+        write_file(paths[-1], client.output_chunks(row))
+    return paths
+
+
+def is_arrays(client: Client, row: dict[str, Any]) -> bool:
+    """Return whether a shard's output is the arrays of an ONNX model."""
+    if row.get("kind") is not None:
+        return bool(row["kind"] == "onnx")
+    with closing(client.blob_chunks(row["cid"])) as chunks:  # release 0.1.0 reports no kind
+        head = next(chunks, b"")
+    return head.startswith(b"PK\x03\x04") and b"\x93NUMPY" in head
+
+
+class BlobDownload:
+    """A download of one blob, or of all parts of a large file in order, with progress reports.
+
+    If `source` names a node, the daemon fetches each blob from that node before it is read.
+    """
+
+    def __init__(
+        self, client: Client, source: str | None, progress: Progress = lambda *_: None
+    ) -> None:
+        self._client = client
+        self._source = source
+        self._progress = progress
+        self._began = self._client.machine.monotonic()
+        self._done = self._resumed = self._total = 0
+
+    @property
+    def facts(self) -> dict[str, Any]:
+        """Statistics for `--json`: the size and, for a fetch, its source, resumed bytes
+        and time.
+        """
+        seconds = round(self._client.machine.monotonic() - self._began, 3)
+        fetched = {"from": self._source, "resumed_bytes": self._resumed, "seconds": seconds}
+        return {"bytes": self._done, **(fetched if self._source else {})}
+
+    def chunks(
+        self, cid: str, check_size: Callable[[int], None] | None = None, *, read: bool = True
+    ) -> Iterator[bytes]:
+        """Yield the contents of a blob or multipart file in chunks.
+
+        Args:
+            cid: The blob, or the manifest of a multipart file.
+            check_size: Called with the size of a multipart file before it is downloaded.
+            read: If false, only fetch the data into the daemon's store and yield nothing.
+        """
+        with self._fetched(cid):
+            parts = parts_of(self._client, cid)
+            if not parts:
+                yield from self._read(cid) if read else ()
+                return
+        self._done = 0
+        self._total = sum(part.size for part in parts)
+        if check_size is not None:
+            check_size(self._total)
+        missing = prepare_blobs(self._client, dict(parts)) if self._source else []
+        if self._source:
+            self._done = self._resumed = sum(part.size for part in parts if part.cid not in missing)
+        for part in parts:
+            with self._fetched(part.cid) if part.cid in missing else nullcontext():
+                yield from self._read(part.cid) if read else ()
+
+    def _read(self, cid: str) -> Iterator[bytes]:
+        for chunk in self._client.blob_chunks(cid):
+            if self._source is None:
+                self._done += len(chunk)
+                if self._total:
+                    self._progress(self._done, self._total)
+            yield chunk
+
+    @contextmanager
+    def _fetched(self, cid: str) -> Iterator[None]:
+        """Make the daemon fetch a blob from the source and keep it until the context exits."""
+        if self._source is None:
+            yield
+            return
+        row: dict[str, Any] = {"event": "", "code": "", "come": 0}
+        done = self._done
+        resumed = self._resumed
+        with closing(self._client.lines_of(f"/v1/blobs/{cid}/fetch", node=self._source)) as rows:
+            for row in rows:
+                self._done = done + row["come"]
+                self._resumed = max(self._resumed, resumed + row["resumed"])
+                if row["event"] != "progress":
+                    break
+                if row["bytes"] is not None:
+                    self._progress(self._done, self._total or row["bytes"])
+            if row["event"] != "stored":
+                raise _failure(cid, self._source, row["code"])
+            yield
+
+
+def parts_of(client: Client, cid: str) -> list[FilePart]:
+    """Return the parts that a large file's manifest lists, or [] if the blob is no manifest."""
+    with closing(client.blob_chunks(cid)) as chunks:
+        head = next(chunks, b"")
+    return parts_in(head) if cid_of(head) == cid else []
+
+
+def _failure(cid: str, source: str, code: str) -> MeshError:
+    """Return the error to report for a fetch that ended with `code` ("" if the daemon died)."""
+    match code:
+        case "blob-missing":
+            return NotFound(code, f"{source} does not have {cid}")
+        case "hash-mismatch" | "size-changed" | "piece-length":
+            message = f"the data from {source} does not match {cid} and was discarded"
+            return MeshError(code, message)
+        case "store-full" | "blob-too-large":
+            message = f"{cid} does not fit into the daemon's store: see --blobs-max-mb of meshd up"
+            return MeshError(code, message)
+        case "":
+            message = "the daemon stopped; start it, and the same command continues the fetch"
+            return MeshError("daemon-gone", message)
+    return MeshError(code, f"{cid} was not fetched; the same command continues the fetch")
