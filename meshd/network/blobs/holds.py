@@ -33,6 +33,7 @@ class Holds:
         lost: The held blobs that were stored once, and have been damaged or have vanished.
         sources: For a kind, the function that returns the nodes with copies of an owner's blobs.
         states: The name of the service of each held blob that is one of its states.
+        shared: The held blobs that several shards of a job read.
         serials: Unused numbers for the keys of owners that have no name.
     """
 
@@ -44,6 +45,7 @@ class Holds:
         self.lost: set[Cid] = set()
         self.sources: dict[OwnerKind, Callable[[OwnerKey], Iterable[NodeId | None]]] = {}
         self.states: dict[Cid, str] = {}
+        self.shared: set[Cid] = set()
         self.serials = count()
 
     def __contains__(self, cid: object) -> bool:
@@ -74,6 +76,7 @@ class Holds:
                     del owners[cid][kind]
                 if not owners[cid]:
                     del owners[cid]
+                    self.shared.discard(cid)
                     self.changed[cid] = None
         if needed:
             table[key] = tuple(needed)
@@ -92,6 +95,10 @@ class Holds:
     def mark_states(self, service: str, cids: Iterable[Cid | None]) -> None:
         """Mark held blobs as states of a service, of which only a few stay cached once released."""
         self.states.update((cid, service) for cid in cids if cid and cid in self.owners)
+
+    def mark_shared(self, cids: Iterable[Cid]) -> None:
+        """Mark held blobs as read by several shards, until their last hold ends."""
+        self.shared.update(self.owners.keys() & cids)
 
     def review(self, cid: Cid) -> None:
         """Have a blob released without a grace period, unless it is held when the event ends."""

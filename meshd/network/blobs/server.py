@@ -91,7 +91,7 @@ class BlobServer:
         router = self._router = context.router
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, PacketLabel.BLOB_SERVER)
-        self._referrals = Referrals(me, router)
+        self._referrals = Referrals(me, router, context.holds)
         self.turns = Turns(me, router)
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
         """The queued piece requests of each peer, each with the lifetime of its response.

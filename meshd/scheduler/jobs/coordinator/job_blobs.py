@@ -9,6 +9,7 @@ from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.shared_blobs import shared_blobs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.types import SECOND, Cid, JobId, NodeId
 
@@ -34,6 +35,7 @@ class JobBlobs:
         source, *others = [node for node in guardians if node != self._me] or [self._me]
         blobs = job.blobs
         self._holds.declare(OwnerKind.JOB, job.name, blobs)
+        self._holds.mark_shared(shared_blobs(job.row.spec))
         for cid in blobs:
             self._fetching.setdefault(cid, {})[job.name] = None
         return [

@@ -15,6 +15,7 @@ from meshd.scheduler.jobs.following import START_KEY, early_ns_in
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
+from meshd.scheduler.jobs.shared_blobs import shared_blobs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.copy_progress import CopyProgress
@@ -190,6 +191,7 @@ class ReplicatedJob:
             self.early_ns = 0 if START_KEY in self.raft.rows else row.following.early_ns or 0
         self.missing = dict.fromkeys(blobs_in_order(spec))
         self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), self.missing)
+        self.holds.mark_shared(shared_blobs(spec))
         rows_ns = CATCH_UP_NS * max(0, len(spec.shards) // SHARDS_MAX - 1)
         self.membership.extra_catch_up_ns = rows_ns + self.copy_ns
         return self.fetch(me)
