@@ -9,27 +9,17 @@ import math
 from collections import Counter
 from collections.abc import Callable
 from functools import cache
+from itertools import islice
 from typing import TypeAlias
 
 from meshd.core import FrameReceived
-from meshd.network.blobs import server
 from meshd.network.blobs.blobs import FETCHES_MAX
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
-from meshd.network.forwarding.custody import (
-    CONTROL_SHARE,
-    HELD_BYTES_MAX,
-    HELD_MAX,
-    TIMERS_MAX,
-)
+from meshd.network.forwarding.custody import CONTROL_SHARE, TIMERS_MAX
 from meshd.network.forwarding.forwarder import SEEN_MAX
-from meshd.network.forwarding.lanes import (
-    FLIGHT_BYTES_MAX,
-    FLIGHT_PACKETS_MIN,
-    LINK_FLIGHT_BYTES_MAX,
-    frame_bytes,
-)
+from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX, FLIGHT_PACKETS_MIN, frame_bytes
 from meshd.network.gossip.gossip import TABLE_MAX
 from meshd.network.gossip.peer import GossipPeer
 from meshd.network.gossip.pending_statements import REFUSED_MAX, WAITING_MAX
@@ -133,8 +123,9 @@ def check_running_sums(host: Host) -> None:
         flight,
     )
     others = sum(each.packet.priority is not Priority.CONTROL for each in store.packets.values())
+    held_max = host.running.context.budget.custody_packets
     require(
-        others <= HELD_MAX - HELD_MAX // CONTROL_SHARE,
+        others <= held_max - held_max // CONTROL_SHARE,
         "a part of the store is reserved for control packets",
         host.name,
     )
@@ -147,6 +138,7 @@ def check_running_sums(host: Host) -> None:
 
 
 def _forwarding(node: Node) -> tuple[Usage, ...]:
+    budget = node.context.budget
     custody, seen, _ = node.forwarder.tables()
     flight_bytes = idle_queues = 0
     for link in custody.links.values() if custody.packets else ():
@@ -156,11 +148,11 @@ def _forwarding(node: Node) -> tuple[Usage, ...]:
                 bool(lane.queue) and lane.flight_count < FLIGHT_PACKETS_MIN for lane in link.lanes
             )
     return (
-        ("packets held", len(custody.packets), HELD_MAX),
-        ("bytes held", custody.bytes, HELD_BYTES_MAX),
+        ("packets held", len(custody.packets), budget.custody_packets),
+        ("bytes held", custody.bytes, budget.custody_bytes),
         ("packets remembered", len(seen), SEEN_MAX),
-        ("timers", len(custody.timers), TIMERS_MAX),
-        ("bytes in flight", flight_bytes, LINK_FLIGHT_BYTES_MAX + 2 * FLIGHT_BYTES_MAX),
+        ("timers", len(custody.timers), budget.scale(TIMERS_MAX)),
+        ("bytes in flight", flight_bytes, budget.link_bytes + 2 * FLIGHT_BYTES_MAX),
         ("queues that wait for an open window", idle_queues, 0),
     )
 
@@ -202,18 +194,22 @@ def _blobs(node: Node) -> tuple[Usage, ...]:
     away, queued = node.blobs.serving()
     return (
         ("blobs kept", node.blobs.pins.kept_count, KEPT_MAX),
-        ("pieces in flight", away, server.SENDING_MAX),
-        ("pieces to be sent", queued, server.QUEUED_MAX),
+        ("pieces in flight", away, node.context.budget.server_pieces),
+        ("pieces to be sent", queued, node.context.budget.receiver_pieces),
     )
 
 
 def _fetches(node: Node) -> tuple[Usage, ...]:
     fetches = node.blobs.fetches()
+    budget = node.context.budget
+    beyond_base = sum(max(0, fetch.busy - WINDOW_BASE) for fetch in fetches)
+    first_max = max(budget.burst_pieces, budget.receiver_pieces - WINDOW_MAX)
     return (
         ("fetches", len(fetches), FETCHES_MAX),
-        ("pieces requested", max(fetch.busy for fetch in fetches), WINDOW_MAX),
+        ("pieces requested", max(fetch.busy for fetch in fetches), budget.receiver_pieces),
+        ("pieces requested by all fetches", beyond_base, budget.receiver_pieces),
         ("pieces requested beyond those received", max(map(_ahead, fetches)), WINDOW_FIRST),
-        ("initial window", max(fetch.first_window for fetch in fetches), WINDOW_BASE),
+        ("initial window", max(fetch.first_window for fetch in fetches), first_max),
         ("timeout of a piece request", max(map(_piece_timeout_ns, fetches)), 10 * MINUTE),
     )
 
@@ -229,8 +225,9 @@ def _ahead(fetch: BlobFetch) -> int:
 
 
 def _piece_timeout_ns(fetch: BlobFetch) -> int:
-    """Return the longest retry timeout among the outstanding requests of a fetch."""
-    return max((piece.again_at - piece.asked_at for piece in fetch.asked.values()), default=0)
+    """Return the longest retry timeout among a fetch's oldest `WINDOW_MAX` requests."""
+    pieces = islice(fetch.asked.values(), WINDOW_MAX)
+    return max((piece.again_at - piece.asked_at for piece in pieces), default=0)
 
 
 def _jobs(node: Node) -> tuple[Usage, ...]:

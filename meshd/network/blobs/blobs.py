@@ -221,7 +221,7 @@ class Blobs:
         if not self._fetches and self._queues.review_at is None:
             return self.pins.next_deadline()
         running = self._running.values()
-        times = [min(p.again_at for p in f.asked.values()) for f in running if f.asked]
+        times = [fetch.retry_at for fetch in running if fetch.asked]
         times += [fetch.until for fetch in running]
         times += [fetch.awaited_until for fetch in self._queues.unwanted.values()]
         times += [

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
 
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.network.blobs.choice import SourceChoice
@@ -17,16 +18,17 @@ from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import PIECE_BYTES_MIN
 from protocols.blob import FETCH_PRIORITY_MAX, UPSTREAM_MAX, Chunk, FetchState, Pending
 from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
+from protocols.transfer_budget import TransferBudget
+from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, NodeId, PacketId
 
 Interval = tuple[int, int]
 """A half-open byte range [start, end) within a blob."""
 
-WRITING_MAX = 48
-"""Number of pieces of a blob that wait for the disk at which no more are requested."""
-
 PIECE_MARGIN_NS = 4 * SECOND
 """Margin added to the expected response time of a piece request, once per attempt."""
+
+EXTENSION_MIN_NS = 50 * MILLISECOND
+"""Smallest extension of timeouts for which all outstanding requests of a fetch are visited."""
 
 REQUEST_GAP_MIN_NS = 1 * SECOND
 """Minimum interval between requests for the same piece when route changes trigger retries."""
@@ -124,6 +126,8 @@ class BlobFetch:
     paths: list[FetchPath] = field(default_factory=lambda: [FetchPath()])
     """The network paths over which pieces are requested, best first."""
     paths_until: Instant = 0
+    smaller_budgets: dict[NodeId, TransferBudget] = field(default_factory=dict)
+    """The budgets of the source and the best path's relays, if they are below this node's."""
     first_window: int = WINDOW_FIRST
     """The initial window at the present source. Each received piece earns one more request."""
     response_ns: Duration = 0
@@ -135,6 +139,15 @@ class BlobFetch:
     """Whether the partial blob has been discarded, and the store has yet to confirm a new one."""
     multiplier: int = 1
     """The local health multiplier at the latest request, which stretches waits for responses."""
+    _timeouts: list[tuple[Instant, int]] = field(default_factory=list)
+    """A heap of the requests' timeouts and offsets, with lazy deletion. Its top is never stale."""
+    _extension: tuple[Instant, Instant] = (0, 0)
+    """The earliest request time that the latest extension of timeouts covered, and its end."""
+
+    @property
+    def retry_at(self) -> Instant:
+        """The earliest timeout of the outstanding requests, of which there must be one."""
+        return self._timeouts[0][0]
 
     @property
     def state(self) -> FetchState:
@@ -151,7 +164,7 @@ class BlobFetch:
 
     def is_source_silent(self, now: Instant) -> bool:
         """Return whether a request has timed out repeatedly, and nothing else has arrived."""
-        is_late = any(piece.again_at <= now for piece in self.asked.values())
+        is_late = bool(self.asked) and self.retry_at <= now
         return is_late and self._is_unanswered(SILENT_TRIES)
 
     def _is_unanswered(self, tries: int) -> bool:
@@ -177,11 +190,16 @@ class BlobFetch:
         """Forget all requests and windows, because the next contact may take another path."""
         self.opened = False
         self.gaps = MissingRanges(0)
-        self.asked = {}
         self.writing = {}
+        self.carried_until = 0
+        self._forget_requests()
+
+    def _forget_requests(self) -> None:
+        self.asked = {}
+        self._timeouts = []
         self.paths = [FetchPath()]
         self.first_window = WINDOW_FIRST
-        self.paths_until = self.response_ns = self.carried_until = 0
+        self.paths_until = self.response_ns = 0
 
     def move_to(self, source: NodeId, now: Instant) -> None:
         """Continue from another source. Outstanding pieces become missing again."""
@@ -191,10 +209,7 @@ class BlobFetch:
             self.gaps = MissingRanges(CHUNK_BYTES_MAX)
         else:
             self.gaps.put_back((low, low + piece.length) for low, piece in self.asked.items())
-        self.asked = {}
-        self.paths = [FetchPath()]
-        self.first_window = WINDOW_FIRST
-        self.paths_until = self.response_ns = 0
+        self._forget_requests()
         self.carry_until(0, now)
 
     def restarted(self) -> BlobFetch:
@@ -228,6 +243,7 @@ class BlobFetch:
             piece.again_at = max(piece.again_at - backoff_ns, now + self._margin_ns(1))
             piece.tries = piece.place = 0
             piece.asked_at = now
+        self._sort_timeouts()
 
     def run(self, now: Instant) -> None:
         """Start or continue the idle timeout."""
@@ -255,7 +271,7 @@ class BlobFetch:
         self.pushed = self.opened = self.has_begun = True
         self.size = size
         self.gaps = MissingRanges(0)
-        self.asked = {}
+        self._forget_requests()
         self.writing = {0: size}
         self.until = max(self.until, until)
 
@@ -282,10 +298,6 @@ class BlobFetch:
         known = {path.avoid: path for path in self.paths}
         self.paths = [known.get(avoid) or FetchPath(avoid) for avoid in avoided]
 
-    def asked_on(self, path: FetchPath) -> int:
-        """Return the number of outstanding pieces that were requested over `path`."""
-        return sum(piece.path is path for piece in self.asked.values())
-
     def next_request(
         self, path: FetchPath, share: int, piece_bytes: int = CHUNK_BYTES_MAX
     ) -> Interval | None:
@@ -296,17 +308,17 @@ class BlobFetch:
         waits until a quarter of its window is free.
 
         Args:
-            share: This fetch's share of the node's budget of outstanding pieces.
+            share: The number of pieces that this fetch may have requested or unwritten.
             piece_bytes: The size of a piece. Small ones are requested singly, because a source
                 splits a range only into pieces of the full size.
         """
         if self.size is None and self.asked:
             return None
-        asked = self.asked_on(path)
+        asked = path.outstanding
         earned = self.first_window + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
         room = min(path.window - asked, share - self.busy, earned)
         batch = max(1, min(path.window // 4, WINDOW_BASE // 4, asked))
-        if not self.gaps or room < batch or len(self.writing) >= WRITING_MAX:
+        if not self.gaps or room < batch:
             return None
         if piece_bytes < CHUNK_BYTES_MAX:
             return self.gaps.take(piece_bytes)
@@ -328,11 +340,25 @@ class BlobFetch:
             now: The present, plus the time for which relays carry the request and its response.
         """
         again_at = self._due_at(trip_ns, now, tries)
-        offsets = range(asked[0], asked[1], CHUNK_BYTES_MAX)
-        for place, low in enumerate(offsets, self.asked_on(path) + 1):
+        for low in range(asked[0], asked[1], CHUNK_BYTES_MAX):
             length = min(CHUNK_BYTES_MAX, asked[1] - low)
-            place = 0 if low in self.asked else place
+            if earlier := self.asked.get(low):
+                earlier.path.outstanding -= 1
+            path.outstanding += 1
+            place = 0 if earlier else path.outstanding
             self.asked[low] = RequestedPiece(packet, length, now, again_at, tries, path, place)
+            heappush(self._timeouts, (again_at, low))
+        self._drop_stale_timeouts()
+
+    def _drop_stale_timeouts(self) -> None:
+        while self._timeouts:
+            again_at, offset = self._timeouts[0]
+            if offset in self.asked and self.asked[offset].again_at == again_at:
+                return
+            heappop(self._timeouts)
+
+    def _sort_timeouts(self) -> None:
+        self._timeouts = sorted((piece.again_at, low) for low, piece in self.asked.items())
 
     def stragglers(self) -> list[int]:
         """Return the offsets of the final pieces to request again over the best path.
@@ -340,16 +366,23 @@ class BlobFetch:
         The list is empty until everything has been requested and the best path is idle, so that
         only pieces on slower paths remain.
         """
-        return [] if self.gaps or self.asked_on(self.paths[0]) else sorted(self.asked)
+        return [] if self.gaps or self.paths[0].outstanding else sorted(self.asked)
 
     def on_source_heard(self, asked_at: Instant, now: Instant) -> None:
         """Extend timeouts because the source has just answered a request made at `asked_at`.
 
         Pieces requested at or after that time are presumed to be queued behind it, not lost.
         """
+        until = now + self._margin_ns(1)
+        covered_from, covered_until = self._extension
+        is_covered = asked_at >= covered_from and 0 <= until - covered_until < EXTENSION_MIN_NS
+        if is_covered or not self.asked or until <= self.retry_at:
+            return
+        self._extension = (asked_at, until)
         for piece in self.asked.values():
             if piece.asked_at >= asked_at and not piece.lost:
-                piece.again_at = max(piece.again_at, now + self._margin_ns(1))
+                piece.again_at = max(piece.again_at, until)
+        self._sort_timeouts()
 
     def retry_soon(self, trip_ns: Duration, now: Instant) -> None:
         """Shorten the request timeouts because the source is now reachable within `trip_ns`."""
@@ -360,15 +393,17 @@ class BlobFetch:
                 piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
                 piece.tries = 0
             piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
+        self._sort_timeouts()
 
     def on_request_lost(self, packet: PacketId, now: Instant) -> None:
         """Mark the pieces of a lost request packet as lost, and schedule an early retry."""
-        for piece in self.asked.values():
+        for offset, piece in self.asked.items():
             if piece.packet == packet:
                 piece.lost = True
                 piece.asked_at = min(piece.asked_at, now)
                 delay_ns = self._margin_ns(piece.tries) // self.multiplier  # It is in no queue.
                 piece.again_at = min(piece.again_at, now + delay_ns)
+                heappush(self._timeouts, (piece.again_at, offset))
                 self.carry_until(0, now)
 
     def _due_at(self, trip_ns: Duration, now: Instant, tries: int) -> Instant:
@@ -381,6 +416,8 @@ class BlobFetch:
     def on_piece(self, offset: int, length: int, share: int, now: Instant) -> None:
         """Record a received piece, and update the path's window and the average response time."""
         piece = self.asked.pop(offset)
+        piece.path.outstanding -= 1
+        self._drop_stale_timeouts()
         self.writing[offset] = length
         self.advance(now)
         self.choice.contributors.add(self.source)
@@ -391,6 +428,10 @@ class BlobFetch:
             piece.path.on_piece(now - piece.asked_at, piece.place, share)
 
     def on_written(self, offset: int, length: int) -> None:
+        """Count the pieces of a byte range as on disk. The store may write several at once."""
+        if self.writing.get(offset) == length:
+            self.received_bytes += self.writing.pop(offset)
+            return
         for low in [low for low in self.writing if offset <= low < offset + length]:
             self.received_bytes += self.writing.pop(low)
 

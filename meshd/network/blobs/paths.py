@@ -10,13 +10,16 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from itertools import pairwise
 
+from meshd.routing.directory import Directory
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import bytes_within, link_rates_bps
 from meshd.routing.router import Prediction, Router
 from meshd.routing.tolerances import MULTIPATH
 from protocols.bounds import CHUNK_BYTES_MAX, DEAD_LINKS_MAX
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 WINDOW_FIRST = 2
@@ -25,11 +28,17 @@ WINDOW_FIRST = 2
 WINDOW_BASE = 48
 """Maximum request window, in pieces (6 MiB), unless the bandwidth-delay product calls for more."""
 
-WINDOW_MAX = 512
-"""Maximum number of pieces of one blob that are requested or waiting to be written (64 MiB)."""
+WINDOW_MAX = DEFAULT_BUDGET.receiver_pieces
+"""Maximum number of pieces that are requested or not yet written, with the default budget."""
 
 BURST_NS = 10 * MILLISECOND
 """Time in which the slowest link of a route with known rates must carry the initial window."""
+
+JUMP_ROUND_TRIPS = 3
+"""Number of round trips whose data the initial window holds if budgets are large enough.
+
+One fills the route. Two more keep it full while the next blob learns its size and is requested.
+"""
 
 PATHS_MAX = 3
 """Maximum number of link-disjoint paths over which one blob is fetched."""
@@ -61,6 +70,8 @@ class FetchPath:
     """The links that packets on this path must not use; empty for the best path."""
     window: int = WINDOW_FIRST
     """Maximum number of pieces that may be outstanding on this path."""
+    outstanding: int = 0
+    """Number of pieces that have been requested over this path, and have not arrived."""
     shortest_ns: Duration = 0
     """Minimum observed time from a request to its piece (the base RTT); 0 before any sample."""
 
@@ -105,30 +116,65 @@ class DeliveryRate:
             self._counted_since = now
 
 
-def initial_window(router: Router, source: NodeId, me: NodeId, now: Instant) -> int:
-    """Return the number of pieces that may be requested from a source without slow start.
+def initial_window(router: Router, route: Prediction | None, budget: TransferBudget) -> int:
+    """Return the number of pieces that may be requested over a route without slow start.
 
-    Slow start probes for a rate that the contact plan may already give. If every link of the route
-    has a known rate, the window begins with a burst that adds at most `BURST_NS` to any queue.
+    Slow start probes for a rate that the contact plan may already give, if every link of the route
+    has a known rate.
     """
-    route = router.predict(source, me, now) if router.geometry.names else None
     if route is None or route.is_estimate or MULTIPATH.is_gap(route.wait_ns):
         return WINDOW_FIRST
     rates_bps = link_rates_bps(router, route)
     if not rates_bps or math.inf in rates_bps:
         return WINDOW_FIRST
-    return initial_window_at(min(rates_bps))
+    return initial_window_at(min(rates_bps), 2 * route.travel_ns, budget)
 
 
-def initial_window_at(rate_bps: float) -> int:
-    """Return the initial window, in pieces, of a route whose slowest link has a known rate."""
-    burst_bytes = bytes_within(BURST_NS, rate_bps, 0, WINDOW_BASE * CHUNK_BYTES_MAX)
-    return max(WINDOW_FIRST, burst_bytes // CHUNK_BYTES_MAX)
+def initial_window_at(
+    rate_bps: float, rtt_ns: Duration = 0, budget: TransferBudget = DEFAULT_BUDGET
+) -> int:
+    """Return the initial window, in pieces, of a route whose slowest link has a known rate.
+
+    Any route takes a burst that adds at most `BURST_NS` to a queue. Memory beyond the default
+    budget is used for a jump start, which skips slow start by filling the route at once.
+
+    Args:
+        budget: The smallest budget among the nodes of the route.
+    """
+    burst_bytes = bytes_within(BURST_NS, rate_bps, 0, budget.burst_pieces * CHUNK_BYTES_MAX)
+    extra_bytes = (budget.receiver_pieces - WINDOW_MAX) * CHUNK_BYTES_MAX
+    jump_bytes = bytes_within(JUMP_ROUND_TRIPS * min(rtt_ns, RTT_MAX_NS), rate_bps, 0, extra_bytes)
+    return max(WINDOW_FIRST, max(burst_bytes, jump_bytes) // CHUNK_BYTES_MAX)
+
+
+def smaller_budgets(
+    directory: Directory, source: NodeId, route: Prediction | None
+) -> dict[NodeId, TransferBudget]:
+    """Return the budgets of a route's source and relays that are smaller than this node's.
+
+    Distant relays in a lattice are not known. Only their links' backpressure protects them.
+    """
+    own = directory.budget_of(directory.me)
+    relays = [hop.node for hop in route.hops if hop.node in directory.members] if route else []
+    budgets = {node: directory.budget_of(node) for node in (source, *relays)}
+    return {node: budget for node, budget in budgets.items() if budget < own}
 
 
 def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> list[DeadLinks]:
-    """Return the result of `choose_paths` for a fetch from `source` to this node."""
-    return choose_paths(lambda avoid: router.predict(source, me, now, CHUNK_BYTES_MAX, avoid))
+    """Return the result of `choose_paths` for a fetch from `source` to this node.
+
+    The window is sized for the best path, so paths through nodes with less memory are left out.
+    """
+
+    @cache
+    def predict(avoid: DeadLinks) -> Prediction | None:
+        return router.predict(source, me, now, CHUNK_BYTES_MAX, avoid)
+
+    def budget(avoid: DeadLinks) -> TransferBudget:
+        budgets = smaller_budgets(router.directory, source, predict(avoid))
+        return min(budgets.values(), default=router.directory.budget_of(me))
+
+    return [avoid for avoid in choose_paths(predict) if budget(avoid) >= budget(())]
 
 
 def choose_paths(predict: Callable[[DeadLinks], Prediction | None]) -> list[DeadLinks]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from operator import attrgetter
 
 import protocols
 from meshd.core import Effect, PayloadOffered
@@ -13,10 +14,10 @@ from meshd.network.blobs.paths import (
     PATHS_NS,
     WINDOW_BASE,
     WINDOW_FIRST,
-    WINDOW_MAX,
     FetchPath,
     disjoint_paths,
     initial_window,
+    smaller_budgets,
 )
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, piece_lifetime_ns
 from meshd.network.blobs.sources import BlobSource
@@ -27,7 +28,11 @@ from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.forward import PacketIds
 from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
+from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import Cid, Instant, NodeId
+
+WRITING_MAX = 48
+"""Number of a blob's unwritten pieces at which no more are requested, with the default budget."""
 
 
 class PieceRequests:
@@ -47,20 +52,22 @@ class PieceRequests:
     ) -> None:
         self._me = me
         self._router = router
+        self._budget = router.directory.budget_of(me)
         self._sources = sources
         self._running = running
         self._ids = PacketIds(me, PacketLabel.BLOB_REQUESTS)
 
     def more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Request as many further pieces of a blob as the windows of its paths allow."""
-        share = self.share(fetch)
         is_large = (fetch.size or 0) >= MULTIPATH_BYTES_MIN
         if is_large and now >= fetch.paths_until:
             fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
             fetch.paths_until = now + PATHS_NS
+            self.review_budgets(fetch, now)
+        share = self._free_share(fetch)
         piece_bytes = self._sources[fetch.source].piece_bytes
         effects: list[Effect] = []
-        for path in sorted(fetch.paths, key=fetch.asked_on):
+        for path in sorted(fetch.paths, key=attrgetter("outstanding")):
             while (asked := fetch.next_request(path, share, piece_bytes)) is not None:
                 effects += self._send(fetch, asked, path, now)
         for offset in fetch.stragglers():
@@ -71,18 +78,61 @@ class PieceRequests:
         """Return the number of pieces that a fetch may have outstanding.
 
         Running fetches share `WINDOW_BASE` equally. Those that need more to fill a long and fast
-        path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
+        path get it, up to `window_max`.
         """
-        sharing = max(1, len(self._running))
         fitting = max(self._sources[fetch.source].fitting_window(), fetch.first_window)
-        return max(WINDOW_FIRST, WINDOW_BASE // sharing, min(fitting, WINDOW_MAX // sharing))
+        base = self._base_share()
+        return base if fitting <= base else min(fitting, self.window_max(fetch))
+
+    def window_max(self, fetch: BlobFetch) -> int:
+        """Return the largest request window that memory allows a fetch, in pieces.
+
+        The budget of each node on its route is shared equally by the fetches that cross that node.
+        """
+        pieces = self._budget.receiver_pieces // max(1, len(self._running))
+        for node, budget in fetch.smaller_budgets.items():
+            sharing = sum(node in each.smaller_budgets for each in self._running.values())
+            pieces = min(pieces, budget.receiver_pieces // max(1, sharing))
+        return max(WINDOW_FIRST, pieces)
+
+    def _base_share(self) -> int:
+        return max(WINDOW_FIRST, WINDOW_BASE // max(1, len(self._running)))
+
+    def _free_share(self, fetch: BlobFetch) -> int:
+        """Return the part of a fetch's share for which the disk and the budgets have room now.
+
+        Other fetches may still hold the larger shares that they had before this one began. The
+        base share is always granted, so that a silent source cannot stop the others.
+        """
+        if not fetch.gaps or len(fetch.writing) >= self._budget.scale(WRITING_MAX):
+            return 0
+        share = self.share(fetch)
+        base = self._base_share()
+        if share <= base:
+            return share
+        opened = [each for source in self._sources.values() for each in source.opened.values()]
+        free = self._budget.receiver_pieces - sum(each.busy for each in opened)
+        for node, budget in fetch.smaller_budgets.items():
+            crossing = sum(each.busy for each in opened if node in each.smaller_budgets)
+            free = min(free, budget.receiver_pieces - crossing)
+        return max(base, min(share, fetch.busy + free))
+
+    def review_budgets(self, fetch: BlobFetch, now: Instant) -> None:
+        """Look up the nodes on a fetch's present route that have less memory than this one."""
+        if self._budget > DEFAULT_BUDGET:
+            route = self._router.predict(fetch.source, self._me, now, CHUNK_BYTES_MAX)
+            fetch.smaller_budgets = smaller_budgets(self._router.directory, fetch.source, route)
 
     def open_window(self, fetch: BlobFetch, now: Instant) -> None:
         """Give a fetch whose source has sent a first piece its share of the initial window."""
         if (fetch.size or 0) <= (1 + WINDOW_FIRST) * CHUNK_BYTES_MAX:
             return
+        self.review_budgets(fetch, now)
+        budget = min(fetch.smaller_budgets.values(), default=self._budget)
+        router = self._router
+        route = router.predict(fetch.source, self._me, now) if router.geometry.names else None
         sharing = max(1, len(self._sources[fetch.source].running))
-        pieces = initial_window(self._router, fetch.source, self._me, now) // sharing
+        pieces = initial_window(router, route, budget) // sharing
         fetch.first_window = max(fetch.first_window, pieces)
         fetch.paths[0].window = max(fetch.paths[0].window, pieces)
 
@@ -91,8 +141,10 @@ class PieceRequests:
         return [e for offset in offsets for e in self._again(fetch, offset, now, 1)]
 
     def on_routes_changed(self, now: Instant) -> None:
-        """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
+        """Fit wide windows to their new routes, and retry lost or long-delayed requests sooner."""
         for fetch in self._running.values():
+            if fetch.paths_until or fetch.first_window > WINDOW_FIRST:
+                self.review_budgets(fetch, now)
             if any(p.lost or STEADY.is_gap(p.again_at - now) for p in fetch.asked.values()):
                 trip_ns = self._router.delays_from(self._me, now).get(
                     fetch.source, PIECE_LIFETIME_NS

@@ -34,15 +34,6 @@ The time for which a packet may have to wait in gaps is added to it, and so is t
 route needs to transmit a piece and those ahead of it.
 """
 
-SENDING_MAX = 192
-"""Maximum number of served pieces that the first hop has not acknowledged yet (24 MiB)."""
-
-SENDING_TO_PEER_MAX = 128
-"""Maximum number of unacknowledged pieces per peer, so a slow peer cannot block the others."""
-
-QUEUED_MAX = 512
-"""Maximum number of piece requests queued per peer. More are dropped, and the peer retries."""
-
 PEERS_MAX = 256
 """Maximum number of peers with queued piece requests. Requests from further peers are dropped."""
 
@@ -82,11 +73,13 @@ class BlobServer:
     """Serves pieces of local blobs to the nodes that request them.
 
     It applies backpressure: further pieces are read from disk only as the first hop acknowledges
-    earlier ones.
+    earlier ones. The node's `TransferBudget` limits the pieces in flight and the queued requests.
+    Further requests are dropped, and their peer retries.
     """
 
     def __init__(self, context: NodeContext) -> None:
         self._blob_holders = context.blob_holders
+        self._budget = context.budget
         me = self._me = context.me
         router = self._router = context.router
         self._rates = RouteRates(me, router)
@@ -99,7 +92,9 @@ class BlobServer:
         A peer moves to the end when it has been served.
         """
         self._sending: dict[PacketId, tuple[NodeId, PieceRequest]] = {}
-        self._unrouted: deque[tuple[Instant, NodeId, PieceRequest]] = deque(maxlen=SENDING_MAX)
+        self._unrouted: deque[tuple[Instant, NodeId, PieceRequest]] = deque(
+            maxlen=self._budget.server_pieces
+        )
         """The pieces that have lately found no route, each with the time of that."""
         self._slow: dict[PacketId, tuple[NodeId, PieceRequest]] = {}
         """The unacknowledged pieces on thin routes, for which a repeated request is ignored."""
@@ -164,7 +159,7 @@ class BlobServer:
             length = min(CHUNK_BYTES_MAX, want.offset + want.length - offset)
             request = (want.cid, offset, length, want.avoid or ())
             is_served = request in queue or (peer, request) in self._slow.values()
-            if len(queue) < QUEUED_MAX and not is_served:
+            if len(queue) < self._budget.receiver_pieces and not is_served:
                 pieces = len(queue) + self._sending_to[peer] + 1
                 sending_ns = self._rates.sending_ns(peer, pieces * length, now, pieces)
                 queue[request] = lifetime_ns + sending_ns
@@ -249,8 +244,9 @@ class BlobServer:
         while (released := self.turns.release()) is not None:
             self._queue(*released, now)
         effects: list[Effect] = []
-        while len(self._sending) < SENDING_MAX:
-            free = (node for node in self._queues if self._sending_to[node] < SENDING_TO_PEER_MAX)
+        peer_pieces = self._budget.server_peer_pieces
+        while len(self._sending) < self._budget.server_pieces:
+            free = (node for node in self._queues if self._sending_to[node] < peer_pieces)
             peer = next(free, None)
             if peer is None:
                 break

@@ -30,7 +30,10 @@ TURNS_MAX = 4_096
 """Maximum number of transfers whose rank is remembered. The oldest idle one is evicted."""
 
 HELD_MAX = 8_192
-"""Maximum number of piece requests that wait for their turn. Further ones are served at once."""
+"""Maximum number of piece requests that wait for their turn, with the default budget.
+
+Further ones are served at once.
+"""
 
 Rank: TypeAlias = tuple[int, int]
 """A transfer's negated priority and its order of arrival. The lowest rank is served first."""
@@ -99,6 +102,7 @@ class Turns:
         self._waiting: dict[_Turn, None] = {}
         self._sending: dict[_Turn, None] = {}
         self._held = 0
+        self._held_max = router.directory.budget_of(me).scale(HELD_MAX)
         self.progress = 0
         """Number of pieces of ranked transfers that have left."""
 
@@ -109,7 +113,7 @@ class Turns:
 
     def hold(self, peer: NodeId, want: Want, size: int, now: Instant) -> bool:
         """Queue a request until `release` returns it, or return False if it need not wait."""
-        if want.state is None or size <= CHUNK_BYTES_MAX or self._held >= HELD_MAX:
+        if want.state is None or size <= CHUNK_BYTES_MAX or self._held >= self._held_max:
             return False
         turn = self._turn_of(peer, want.cid, want.state)
         turn.rank = (-want.state.priority, turn.rank[1])

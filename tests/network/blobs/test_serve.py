@@ -13,6 +13,7 @@ from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
+from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import SECOND, Cid, NodeId, PacketId
 
 T0 = 1_000 * SECOND
@@ -73,7 +74,7 @@ def test_part_of_a_piece_may_be_requested() -> None:
 def test_reads_wait_until_the_mesh_has_accepted_earlier_pieces(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(server, "SENDING_MAX", 3)
+    monkeypatch.setitem(vars(DEFAULT_BUDGET), "server_pieces", 3)
     blobs = machine()
     first = request(blobs, 5)
     assert len(first) == 3
@@ -87,7 +88,7 @@ def test_reads_wait_until_the_mesh_has_accepted_earlier_pieces(
 
 
 def test_clients_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "SENDING_MAX", 1)
+    monkeypatch.setitem(vars(DEFAULT_BUDGET), "server_pieces", 1)
     blobs = machine()
     (piece,) = request(blobs, 4)
     assert request(blobs, 2, OTHER, CID_2) == []
@@ -99,7 +100,7 @@ def test_clients_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_client_behind_a_slow_link_does_not_delay_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "SENDING_TO_PEER_MAX", 2)
+    monkeypatch.setitem(vars(DEFAULT_BUDGET), "server_peer_pieces", 2)
     blobs = machine()
     assert len(request(blobs, 8)) == 2
     assert len(request(blobs, 2, OTHER)) == 2
@@ -108,8 +109,8 @@ def test_a_client_behind_a_slow_link_does_not_delay_others(monkeypatch: pytest.M
 def test_a_piece_that_waits_is_not_queued_twice_and_queues_are_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(server, "SENDING_MAX", 1)
-    monkeypatch.setattr(server, "QUEUED_MAX", 3)
+    monkeypatch.setitem(vars(DEFAULT_BUDGET), "server_pieces", 1)
+    monkeypatch.setitem(vars(DEFAULT_BUDGET), "receiver_pieces", 3)
     monkeypatch.setattr(server, "PEERS_MAX", 2)
     blobs = machine()
     request(blobs, 3)
