@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import signal
 import statistics
+import tempfile
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
@@ -29,6 +31,7 @@ from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
+    from meshd.cli.array_formats import SpooledOutputs
     from meshd.client.inference import Answer
 
 VALUES_SHOWN = 4
@@ -36,6 +39,9 @@ VALUES_SHOWN = 4
 
 TIMES_MAX = 100_000
 """Number of most recent frames whose timings are kept for the medians in the summary."""
+
+PROMPT_BYTES_MAX = 32 << 20
+"""Maximum size of a file with a prompt. No daemon accepts a larger request."""
 
 FRAME = "frame"
 """Name of the array in a stream's `--out` file that holds the frame number of each row."""
@@ -140,7 +146,7 @@ def infer(
             what = "a language model" if kind == "chat" else "an embedding model"
             message = f"{model} is {what}: give either --prompt or --input"
             raise InputError("usage", f"{message}, and none of --out, --rate and --latest")
-        text = prompt if input_ is None else read_user_text(input_)
+        text = prompt if input_ is None else read_user_text(input_, PROMPT_BYTES_MAX)
         if kind == "embedding":
             return _embed(client, model, text or "", json, is_stream=stream)
         return _chat(client, model, text or "", max_tokens, temperature, json)
@@ -149,14 +155,16 @@ def infer(
     is_file = output is not None and not is_stdout(output, json=json, binary=True)
     if is_file and Path(output or "").suffix.lower() not in (".npz", ".json", ".csv"):
         raise InputError("usage", f"{output} must end in .npz, .json or .csv")
-    from meshd.cli.frame_sources import frames_of  # imports NumPy
+    from meshd.cli.array_formats import SpooledOutputs  # imports NumPy
+    from meshd.cli.frame_sources import frames_of
     from meshd.client import Mesh
 
     if stream and output is not None:  # A supervisor stops a stream with SIGTERM.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
     frames = _paced(frames_of(input_, rows=stream), rate)
     answers = Mesh(home).infer(model, frames, window=window, latest=latest)
-    _show(answers, output, json, is_stream=stream)
+    with tempfile.TemporaryFile() if output else io.BytesIO() as file:
+        _show(answers, SpooledOutputs(file), output, json, is_stream=stream)
 
 
 def _paced(frames: Iterable[Any], rate_hz: float) -> Iterator[Any]:
@@ -206,10 +214,16 @@ class _Tally:
         return ", ".join([*parts, format_count(len(self._gaps_ms), "hand-over") + longest])
 
 
-def _show(answers: Iterable[Answer], output: str | None, json: bool, *, is_stream: bool) -> None:
+def _show(
+    answers: Iterable[Answer],
+    kept: SpooledOutputs,
+    output: str | None,
+    json: bool,
+    *,
+    is_stream: bool,
+) -> None:
     """Print or collect each response, and exit with a failure code if a frame was refused."""
     tally = _Tally()
-    kept = list[dict[str, Any]]()
     try:
         for answer in answers:
             if answer.error is not None and not is_stream:
@@ -254,21 +268,18 @@ def _numbered(answer: Answer) -> dict[str, Any]:
     return outputs | {name: np.full(rows.pop() if len(rows) == 1 else 1, answer.number)}
 
 
-def _finish(
-    tally: _Tally, kept: list[dict[str, Any]], output: str | None, *, is_stream: bool
-) -> None:
+def _finish(tally: _Tally, kept: SpooledOutputs, output: str | None, *, is_stream: bool) -> None:
     """Print the summary of a stream, and write the collected outputs to the `--out` file."""
     from meshd.cli.array_formats import format_outputs
-    from meshd.cli.frame_sources import as_npz
 
     if is_stream:
         print_status(tally.summary())
     if is_stdout(output) and kept:
-        for chunk in format_outputs(map(as_npz, kept), ".npz"):
+        for chunk in format_outputs(kept, ".npz"):
             print_bytes(chunk)
     elif output is not None and kept:
         path = Path(output)
-        write_file(path, format_outputs(map(as_npz, kept), path.suffix.lower()))
+        write_file(path, format_outputs(kept, path.suffix.lower()))
         if is_stream:
             print_status(f"{output} has the outputs of {format_count(len(kept), 'frame')}")
     elif output is not None and is_stream:

@@ -271,4 +271,4 @@ def _joined(client: Client, rows: list[dict[str, Any]], ending: str) -> Iterator
         return (chunk for row in rows for chunk in client.output_chunks(row))
     from meshd.cli.array_formats import format_outputs  # imports NumPy
 
-    return format_outputs((client.output(row) for row in rows), ending)
+    return format_outputs(map(client.output_chunks, rows), ending)

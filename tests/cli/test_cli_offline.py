@@ -223,7 +223,7 @@ def test_rows_split_and_joined_are_the_same_rows(tmp_path: Path, shards: int) ->
 
 
 def join_outputs(outputs: list[bytes]) -> bytes:
-    return b"".join(format_outputs(outputs, ".npz"))
+    return b"".join(format_outputs(([each] for each in outputs), ".npz"))
 
 
 def test_named_arrays_are_split_together(tmp_path: Path) -> None:

@@ -320,6 +320,13 @@ MODELS = (
         "bytes",
         "bad-input",
     ),
+    Limit("file with a prompt", "meshd.cli:PROMPT_BYTES_MAX", "bytes", "unreadable-file"),
+    Limit(
+        "JSON file of frames, or one line of JSON on standard input (`bad-input`)",
+        "meshd.cli:JSON_BYTES_MAX",
+        "bytes",
+        "unreadable-file",
+    ),
     Limit("texts in one request for embeddings", "meshd.apps.serving:TEXTS_MAX", "", "bad-request"),
     Limit(
         "length of a text to embed",

@@ -228,7 +228,7 @@ def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
     """Return the shapes of the first shard's arrays by name. The array of an .npy is named ""."""
     from meshd.host.workers.child import arrays
 
-    first = arrays.read(folder / (job.input or job.input_names[0]), mapped=True)
+    first = arrays.outlines(folder / (job.input or job.input_names[0]))
     if job.input and job.split != "whole":
         first = split_for_model(first, shards, folder / job.model)[0]
     return {name: array.shape for name, array in first.items()}

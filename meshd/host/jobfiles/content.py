@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import tempfile
+import weakref
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -20,7 +23,7 @@ READ_BYTES = 1 << 20
 class Extent(NamedTuple):
     """A range of `size` bytes at `offset` in a file or in an in-memory byte string."""
 
-    source: Path | bytes
+    source: Path | bytes | ContentSpool
     offset: int
     size: int
 
@@ -78,6 +81,8 @@ class Content:
         for source, offset, size in self.extents:
             if isinstance(source, bytes):
                 yield source[offset : offset + size]
+            elif isinstance(source, ContentSpool):
+                yield from source.read(offset, size)
             else:
                 yield from _read(source, offset, size)
 
@@ -97,6 +102,26 @@ class Content:
                 size = 0
         if size:
             yield b"".join(pieces)
+
+
+class ContentSpool:
+    """An anonymous temporary file for computed content, which lasts while content refers to it."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+        weakref.finalize(self, self._file.close)
+
+    def add(self, chunks: Iterable[bytes]) -> Content:
+        """Append chunks to the file, and return them as content."""
+        offset = self._file.tell()
+        self._file.writelines(chunks)
+        self._file.flush()
+        return Content((Extent(self, offset, self._file.tell() - offset),))
+
+    def read(self, offset: int, size: int) -> Iterator[bytes]:
+        """Yield a range of the file in chunks."""
+        for done in range(0, size, READ_BYTES):
+            yield os.pread(self._file.fileno(), min(READ_BYTES, size - done), offset + done)
 
 
 def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:

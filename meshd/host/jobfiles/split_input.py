@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import io
 import math
 import tempfile
 from collections.abc import Container, Iterator
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from meshd.host.jobfiles.content import Content
+from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.jobfiles.content import READ_BYTES, Content, ContentSpool
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import WorkSpec
 from protocols.errors import InputError, MeshError
+
+if TYPE_CHECKING:
+    from meshd.host.workers.child.arrays import ArrayReader
 
 
 def split_inputs(work: WorkSpec, count: int, folder: Path) -> list[Content | None]:
@@ -46,13 +49,19 @@ def split_rows(path: Path, shards: int, model: Path | None = None) -> list[Conte
     from meshd.host.workers.child import arrays  # importing numpy takes 100 ms
 
     try:
-        whole = arrays.read(path, mapped=True)
-        parts = split_for_model(whole, shards, model)
+        with arrays.open_readers(path) as readers:
+            whole = {name: reader.outline for name, reader in readers.items()}
+            parts = split_for_model(whole, shards, model)
+            if set(whole) == {""} and readers[""].is_plain:
+                return _npy_files(path, [part[""] for part in parts])
+            files = (_rewritten(readers, part) for part in parts)
+            if sum(each.nbytes for part in parts for each in part.values()) <= READ_BYTES:
+                return [Content.of(b"".join(chunks)) for chunks in files]
+            return list(map(ContentSpool().add, files))
     except MeshError as error:
         raise InputError(error.code, f"{path}: {error.message}") from None
-    if set(whole) == {""}:
-        return _npy_files(path, whole[""], [part[""] for part in parts])
-    return [Content.of(_npz(part)) for part in parts]
+    except OSError as error:
+        raise unwritable_error(Path(tempfile.gettempdir()), error) from None
 
 
 def split_for_model(whole: dict[str, Any], shards: int, model: Path | None) -> list[dict[str, Any]]:
@@ -202,30 +211,36 @@ def shard_command(work: WorkSpec, shard: int, shards: int) -> tuple[str, ...]:
     return tuple(command)
 
 
-def _npy_files(path: Path, whole: Any, parts: list[Any]) -> list[Content]:
-    """Return an .npy file for each part of an array: a new header followed by the part's data.
+def _npy_files(path: Path, parts: list[Any]) -> list[Content]:
+    """Return an .npy file for each part of an array: a new header and a range of the original."""
+    from meshd.host.workers.child import arrays
 
-    The data refers to a range of the original file, unless the values had to be reordered on load.
-    """
-    import numpy as np
-
-    is_mapped = isinstance(whole.base, np.memmap)
-    values, offset = (
-        (Content.of(path), whole.base.offset) if is_mapped else (Content.of(whole.tobytes()), 0)
-    )
+    with path.open("rb") as file:
+        arrays.ArrayReader(file)
+        offset = file.tell()
+    values = Content.of(path)
     files = []
     for part in parts:
-        header = io.BytesIO()
-        np.lib.format.write_array_header_1_0(header, np.lib.format.header_data_from_array_1_0(part))
-        files.append(Content.of(header.getvalue()) + values.between(offset, offset + part.nbytes))
+        header = arrays.npy_header(part.dtype, part.shape)
+        files.append(Content.of(header) + values.between(offset, offset + part.nbytes))
         offset += part.nbytes
     return files
 
 
-def _npz(parts: dict[str, Any]) -> bytes:
+def _rewritten(readers: dict[str, ArrayReader], part: dict[str, Any]) -> Iterator[bytes]:
+    """Yield the next shard's .npy or .npz file, whose arrays have the shapes of those in `part`."""
+    import zipfile
+
     from meshd.host.workers.child import arrays
 
-    with tempfile.TemporaryDirectory(prefix="meshd-") as folder:
-        path = Path(folder) / "part.npz"
-        arrays.write(path, parts)
-        return path.read_bytes()
+    with tempfile.TemporaryFile() as file:
+        if set(part) == {""}:
+            readers[""].copy(file, part[""].shape)
+        else:
+            with zipfile.ZipFile(file, "w") as archive:
+                for name, array in part.items():
+                    with arrays.new_member(archive, name) as member:
+                        readers[name].copy(member, array.shape)
+        file.seek(0)
+        while chunk := file.read(READ_BYTES):
+            yield chunk

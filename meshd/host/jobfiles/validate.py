@@ -286,7 +286,7 @@ def _array_faults(
         if not _is_readable(path):
             continue
         try:
-            given = arrays.read(path, mapped=True)
+            given = arrays.outlines(path)
             if session is not None:
                 faults = _model_faults(work, given, session)
                 yield from ((key, f"{path}: {fault}") for fault in faults)

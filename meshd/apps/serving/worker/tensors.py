@@ -38,12 +38,18 @@ def pack_tensors(arrays: Mapping[str, Any]) -> bytes:
             raise InputError("bad-input", f"a frame is not an array: {error}") from None
         if array.dtype.kind not in _KINDS:
             raise InputError("bad-input", f"a frame holds {array.dtype}, not numbers or text")
+        check_frame_size(array.nbytes)
         rows.append((name, array.dtype.str, array.shape, array.tobytes()))
     data = msgspec.msgpack.encode(rows)
-    if len(data) > TENSORS_BYTES_MAX:
-        message = f"these arrays have {len(data):,} bytes; a frame's limit is {TENSORS_BYTES_MAX:,}"
-        raise InputError("bad-input", message)
+    check_frame_size(len(data))
     return data
+
+
+def check_frame_size(size: int) -> None:
+    """Raise "bad-input" if arrays of `size` bytes do not fit into one frame."""
+    if size > TENSORS_BYTES_MAX:
+        message = f"these arrays have {size:,} bytes; a frame's limit is {TENSORS_BYTES_MAX:,}"
+        raise InputError("bad-input", message)
 
 
 def unpack_tensors(data: bytes) -> dict[str, Array]:
