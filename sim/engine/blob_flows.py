@@ -13,7 +13,6 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import pairwise
 from math import ceil
 
 from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
@@ -35,6 +34,7 @@ from sim.engine.flow_arcs import Arc, FlowArcs, Subflow
 from sim.engine.flow_rates import Resource, share_fairly
 from sim.engine.host import Host
 from sim.engine.medium import Medium
+from sim.engine.memory_meter import MemoryMeter
 from sim.engine.simulator import Simulator
 from sim.engine.transfer_flow import TransferFlow
 
@@ -74,11 +74,16 @@ class FlowBlobs(Blobs):
     def is_running(self, fetch: BlobFetch) -> bool:
         return fetch.opened and self._running.get(fetch.cid) is fetch
 
-    @property
-    def window_max(self) -> int:
-        """The largest request window that each running fetch can reach, in pieces."""
-        budget = self._router.directory.budget_of(self._me)
-        return max(WINDOW_FIRST, budget.receiver_pieces // max(1, len(self._running)))
+    def window_max(self, fetch: BlobFetch) -> int:
+        """Return the largest request window that a running fetch can reach, in pieces."""
+        return self._requests.window_max(fetch)
+
+    def share(self, fetch: BlobFetch) -> int:
+        """Return the window, in pieces, that a fetch may reach before its rate is measured."""
+        return self._requests.share(fetch)
+
+    def review_budgets(self, fetch: BlobFetch, now: Instant) -> None:
+        self._requests.review_budgets(fetch, now)
 
     def review_at(self, fetch: BlobFetch) -> Instant | None:
         """Return when the node will next decide whether a fetch's source is behind a gap."""
@@ -98,6 +103,7 @@ class BlobFlow:
     blobs: FlowBlobs
     fetch: BlobFetch
     source: Host
+    began_at: Instant
     subflows: list[Subflow] = field(default_factory=list)
     """The paths of the flow, best first."""
     routed_until: Instant = 0
@@ -106,7 +112,9 @@ class BlobFlow:
     pieces: int = 1
     """Number of pieces that have arrived since the packet that began the flow, including it."""
     window: int = 0
-    """The request window in pieces, which grows once per round trip as in slow start."""
+    """The request window in pieces, which grows as in slow start."""
+    side_window: int = WINDOW_FIRST
+    """The window of each path but the best, which has no initial burst."""
     grows_at: Instant = 0
     arrival: int | None = None
     """The order of arrival at the source, or None unless the flow takes turns on its first link."""
@@ -123,12 +131,63 @@ class BlobFlow:
         return (fetch.size or 0) - fetch.received_bytes - asked - sum(fetch.writing.values())
 
     @property
+    def is_alive(self) -> bool:
+        """Whether the node that began the fetch is still running."""
+        return self.host.node is not None and self.host.node.blobs is self.blobs
+
+    @property
     def is_open(self) -> bool:
         """Whether the node still takes this flow's pieces, and the source still has them."""
         fetch = self.fetch
-        is_alive = self.host.node is not None and self.host.node.blobs is self.blobs
         is_served = fetch.source == self.source.id and self.source.blobs.size(fetch.cid)
-        return bool(is_alive and is_served) and self.blobs.is_open(fetch)
+        return bool(self.is_alive and is_served) and self.blobs.is_open(fetch)
+
+    @property
+    def awaits_wider_window(self) -> bool:
+        """Whether the flow is limited by a window that is still growing."""
+        if all(subflow.rate < subflow.limit for subflow in self.subflows):
+            return False
+        paths = len(self.subflows)
+        is_uneven = paths > 1 and self.side_window * paths < self.window
+        return is_uneven or self.window < self.blobs.window_max(self.fetch)
+
+    def set_limits(self, now: Instant) -> None:
+        """Divide the request window among the paths, and clear their rates."""
+        if now >= self.grows_at:
+            self._grow(now)
+        best, *others = self.subflows
+        side = min(self.side_window, self.window / len(self.subflows))
+        for subflow in self.subflows:
+            pieces = self.window - side * len(others) if subflow is best else side
+            subflow.limit = pieces * CHUNK_BYTES_MAX / subflow.rtt_ns
+            subflow.rate = 0.0
+
+    def _grow(self, now: Instant) -> None:
+        """Widen the windows as slow start does.
+
+        Beyond its first share, a fetch's window is twice the measured delivery rate. That rate lags
+        by a round trip, so the window then doubles only in every second one.
+        """
+        share = self.blobs.share(self.fetch)
+        earned = self.fetch.first_window + self.pieces
+        fitting = share if self.window < share else 2 * self.window
+        self.window = min(earned, fitting, self.blobs.window_max(self.fetch))
+        rtt_ns = self.subflows[0].rtt_ns
+        self.grows_at = now + rtt_ns * (1 if self.window < share else 2)
+        doublings = min((now - self.began_at) // rtt_ns, self.window.bit_length())
+        self.side_window = WINDOW_FIRST << doublings
+
+    def tail_ns(self, now: Instant) -> Duration:
+        """Return how much later than the fluid, which ends at `now`, the last piece would arrive.
+
+        The fluid moves as soon as it is requested, while a piece takes a round trip. But pieces
+        that wait for the request window leave early in each round trip, as one burst.
+        """
+        best = self.subflows[0]
+        if best.rate < best.limit:
+            return best.rtt_ns
+        idle_share = max(0.0, 1 - best.rate / min(arc.link_rate(now) for arc in best.arcs))
+        return best.rtt_ns - round(idle_share * ((now - self.began_at) % best.rtt_ns))
 
 
 class BlobFlows:
@@ -137,9 +196,10 @@ class BlobFlows:
     Frames have priority: flows get only the capacity that frames have left unused.
     """
 
-    def __init__(self, simulator: Simulator, medium: Medium) -> None:
+    def __init__(self, simulator: Simulator, medium: Medium, meter: MemoryMeter) -> None:
         self._simulator = simulator
         self._medium = medium
+        self._meter = meter
         self._flows: dict[tuple[int, Cid], BlobFlow] = {}
         self._transfers: list[TransferFlow] = []
         self.arcs = FlowArcs(medium)
@@ -181,7 +241,7 @@ class BlobFlows:
         source = self._simulator.host_of(fetch.source)
         if source is None:
             return False
-        flow = BlobFlow(host, blobs, fetch, source)
+        flow = BlobFlow(host, blobs, fetch, source, self._simulator.now)
         if not flow.is_open or not self._route(flow):
             return False
         self._flows[host.index, fetch.cid] = flow
@@ -232,12 +292,7 @@ class BlobFlows:
             self.on_faulty_path()
         subflows = list(pushed)
         for flow in self._flows.values():
-            if now >= flow.grows_at:
-                flow.window = min(flow.fetch.first_window + flow.pieces, flow.blobs.window_max)
-                flow.grows_at = now + flow.subflows[0].rtt_ns
-            for subflow in flow.subflows:
-                subflow.limit = flow.window * CHUNK_BYTES_MAX / len(flow.subflows) / subflow.rtt_ns
-                subflow.rate = 0.0
+            flow.set_limits(now)
             subflows += flow.subflows
         arcs = dict.fromkeys(arc for subflow in subflows for arc in subflow.arcs)
         self.arcs.keep(arcs)
@@ -266,8 +321,7 @@ class BlobFlows:
             if rate > 0:
                 times.append(begin + max(1, ceil((flow.left_bytes - flow.credit_bytes) / rate)))
             times.append((flow.blobs.review_at(flow.fetch) or 0) - 1)
-            is_limited = any(subflow.rate >= subflow.limit for subflow in flow.subflows)
-            if is_limited and flow.window < flow.blobs.window_max:
+            if flow.awaits_wider_window:
                 times.append(flow.grows_at)
         return min(at for at in times if at > now)
 
@@ -286,8 +340,10 @@ class BlobFlows:
         def size_of(subflow: Subflow) -> float:
             return subflow.rate * (now - since) * min(shares[arc] for arc in subflow.arcs)
 
-        for transfer in self._transfers:
-            transfer.move(size_of, carried)
+        for subflow, size in (moved for each in self._transfers for moved in each.move(size_of)):
+            self._meter.add(subflow.path, size, is_fetch=False)
+            for arc in subflow.arcs:
+                carried[arc] += size
         for flow in list(self._flows.values()):
             if not flow.is_open:
                 continue
@@ -295,7 +351,8 @@ class BlobFlows:
                 size = 0.0 if any(map(self.arcs.is_faulty, subflow.arcs)) else size_of(subflow)
                 flow.credit_bytes += size
                 flow.fetch.byte_hops += round(size * len(subflow.arcs))
-                path = (flow.source.id, *(arc.receiver.id for arc in subflow.arcs))
+                path = subflow.path
+                self._meter.add(path, size)
                 flow.host.running.context.blob_traffic.add(flow.fetch.cid, path, round(size))
                 for arc in subflow.arcs:
                     carried[arc] += size
@@ -349,9 +406,17 @@ class BlobFlows:
             fetch.received_bytes += high - low
             self.moved_bytes += high - low
         if code == "stored":
-            self._end(flow, BlobStored(fetch.cid, size))
+            now = self._simulator.now
+            del self._flows[flow.host.index, fetch.cid]
+            self._simulator.schedule(now + flow.tail_ns(now), self._report_stored, (flow,))
         elif not fetch.gaps:
             self._fall_back(flow)
+
+    def _report_stored(self, flow: BlobFlow) -> None:
+        """Tell a node that its blob is whole, unless it has since crashed or lost the blob."""
+        size = flow.host.blobs.size(flow.fetch.cid)
+        if flow.is_alive and size is not None:
+            self._simulator.post(flow.host, BlobStored(flow.fetch.cid, size))
 
     # --- paths ----------------------------------------------------------------------------------
 
@@ -363,6 +428,7 @@ class BlobFlows:
             return False
         flow.subflows = [best]
         flow.routed_until = now + PATHS_NS
+        flow.blobs.review_budgets(flow.fetch, now)
         flow.arrival = _arrival_of(flow, now)
         if (flow.fetch.size or 0) >= MULTIPATH_BYTES_MIN:
             avoided = disjoint_paths(flow.host.running.router, flow.source.id, flow.host.id, now)
@@ -378,12 +444,9 @@ class BlobFlows:
         route = router.predict(flow.source.id, flow.host.id, now, CHUNK_BYTES_MAX, avoid)
         if route is None or route.wait_ns > RTT_MAX_NS:
             return None
-        arcs = []
-        for sender, receiver in pairwise(map(self._simulator.host_of, route.path)):
-            arc = self.arcs.between(sender, receiver, now) if sender and receiver else None
-            if arc is None or not self._is_up(arc, now):
-                return None
-            arcs.append(arc)
+        arcs = self.arcs.along(map(self._simulator.host_of, route.path), now)
+        if not arcs or not all(self._is_up(arc, now) for arc in arcs):
+            return None
         light_ns = 2 * sum(arc.light_ns for arc in arcs)
         sending_ns = ceil(sum(CHUNK_BYTES_MAX / arc.link_rate(now) for arc in arcs))
         rtt_ns = light_ns + sending_ns

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from math import inf
 from typing import NamedTuple, TypeAlias
 
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.transfer_budget import TransferBudget
-from protocols.types import SECOND, Duration, Instant, LinkId
+from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.engine.medium import Link, Medium
 
@@ -34,6 +35,16 @@ class FlowArcs:
             arc = self._arcs[link.id, side] = Arc(link, side, sender, receiver, budget)
         arc.light_ns = link.channel.light_time(now)
         return arc
+
+    def along(self, path: Iterable[Host | None], now: Instant) -> list[Arc]:
+        """Return the arcs of a path, or none if one of its hosts or links is missing."""
+        arcs = []
+        for sender, receiver in pairwise(path):
+            arc = self.between(sender, receiver, now) if sender and receiver else None
+            if arc is None:
+                return []
+            arcs.append(arc)
+        return arcs
 
     def keep(self, arcs: Iterable[Arc]) -> None:
         """Forget all arcs but these."""
@@ -145,6 +156,10 @@ class Subflow:
     rate: float = 0.0
     """The max-min fair rate, in bytes per nanosecond."""
     windows: Sequence[WindowUse] = ()
+
+    @property
+    def path(self) -> tuple[NodeId, ...]:
+        return (self.arcs[0].sender.id, *(arc.receiver.id for arc in self.arcs))
 
     def free_at(self, now: Instant) -> Instant:
         """Return when the path has sent its frames. Steps before then would move almost nothing."""

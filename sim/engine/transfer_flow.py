@@ -71,8 +71,8 @@ class TransferFlow:
     def subflows(self) -> list[Subflow]:
         return [part.subflow for part in self._parts.values() if part.subflow]
 
-    def move(self, size_of: Callable[[Subflow], float], carried: dict[Arc, float]) -> None:
-        """Move up to `size_of` bytes along each path, and add them to what its arcs `carried`."""
+    def move(self, size_of: Callable[[Subflow], float]) -> list[tuple[Subflow, float]]:
+        """Move up to `size_of` bytes along each path, and return how many each has carried."""
         moved = []
         for part in list(self._parts.values()):
             subflow = part.subflow
@@ -86,8 +86,7 @@ class TransferFlow:
             moved.append((subflow, size))
         for subflow, size in moved:
             self._add(subflow.arcs[-1].receiver, size, self._simulator.now + subflow.rtt_ns // 2)
-            for arc in subflow.arcs:
-                carried[arc] += size
+        return moved
 
     def step(self, now: Instant) -> bool:
         """Renew the paths if that is due, and return False if the transfer has ended."""
