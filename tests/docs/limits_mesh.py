@@ -132,6 +132,10 @@ BLOBS = (
         "concurrent blob downloads from one node (others wait)",
         "meshd.network.blobs:FROM_ONE_MAX",
     ),
+    Limit(
+        "concurrent blob downloads from one node over a fast route, with a large transfer budget",
+        "meshd.network.blobs:PIPELINED_MAX",
+    ),
 )
 """The rows of the limits page for blobs."""
 

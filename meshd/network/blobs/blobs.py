@@ -63,7 +63,7 @@ FROM_ONE_MAX = 8
 """Maximum number of blobs fetched from one source concurrently. Further fetches are queued.
 
 With hundreds at once, requests would time out before the source got to them, and the retries would
-crowd out the responses.
+crowd out the responses. Large budgets on a fast route raise the limit to `pipeline_depth`.
 """
 
 UNWANTED_MAX = 1_024

@@ -40,6 +40,9 @@ JUMP_ROUND_TRIPS = 3
 One fills the route. Two more keep it full while the next blob learns its size and is requested.
 """
 
+PIPELINED_MAX = 32
+"""Maximum number of concurrent fetches that wide initial windows allow, among all sources."""
+
 PATHS_MAX = 3
 """Maximum number of link-disjoint paths over which one blob is fetched."""
 
@@ -145,6 +148,17 @@ def initial_window_at(
     extra_bytes = (budget.receiver_pieces - WINDOW_MAX) * CHUNK_BYTES_MAX
     jump_bytes = bytes_within(JUMP_ROUND_TRIPS * min(rtt_ns, RTT_MAX_NS), rate_bps, 0, extra_bytes)
     return max(WINDOW_FIRST, max(burst_bytes, jump_bytes) // CHUNK_BYTES_MAX)
+
+
+def pipeline_depth(initial_pieces: int, sources: int) -> int:
+    """Return how many concurrent fetches from one source a route's initial window can feed.
+
+    Each blob spends two round trips without data, so a long and fast route needs many at once.
+
+    Args:
+        sources: The number of nodes from which this node is fetching.
+    """
+    return min(initial_pieces // WINDOW_BASE, PIPELINED_MAX // sources)
 
 
 def smaller_budgets(

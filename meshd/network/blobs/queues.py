@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from meshd.core import CloseBlob, Effect
 from meshd.network.blobs.fetch import BlobFetch
+from meshd.network.blobs.paths import pipeline_depth
 from meshd.network.blobs.sources import BlobSource
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
@@ -115,7 +116,8 @@ class FetchQueues:
         effects: list[Effect] = []
         for node in self.changed:
             source = self.sources[node]
-            effects += self._run_chosen(source, running_max, now)
+            depth = pipeline_depth(source.initial_window, len(self.sources))
+            effects += self._run_chosen(source, max(running_max, depth), now)
             if source.is_empty:
                 del self.sources[node]
         self.changed = {}

@@ -131,8 +131,9 @@ class PieceRequests:
         budget = min(fetch.smaller_budgets.values(), default=self._budget)
         router = self._router
         route = router.predict(fetch.source, self._me, now) if router.geometry.names else None
-        sharing = max(1, len(self._sources[fetch.source].running))
-        pieces = initial_window(router, route, budget) // sharing
+        source = self._sources[fetch.source]
+        source.initial_window = initial_window(router, route, budget)
+        pieces = source.initial_window // max(1, len(source.running))
         fetch.first_window = max(fetch.first_window, pieces)
         fetch.paths[0].window = max(fetch.paths[0].window, pieces)
 

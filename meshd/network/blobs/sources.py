@@ -12,7 +12,7 @@ from itertools import accumulate, islice
 from math import inf
 
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.paths import DeliveryRate
+from meshd.network.blobs.paths import WINDOW_FIRST, DeliveryRate
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates, piece_bytes_at
 from meshd.routing.router import Router
@@ -51,6 +51,8 @@ class BlobSource:
         self.opened: dict[Cid, BlobFetch] = {}
         """The fetches that have run since the last gap, and may hold a partial blob open."""
         self.delivery = DeliveryRate()
+        self.initial_window = WINDOW_FIRST
+        """The route's latest initial window in pieces, which the running fetches share."""
         self.silent_since = now
         """Time of the node's last answer, or the start of the contact if that is later."""
         self.answers = 0
@@ -93,6 +95,7 @@ class BlobSource:
         self.is_in_gap = now < self.window.begin
         if self.is_in_gap:
             self.silent_since = self.window.begin
+            self.initial_window = WINDOW_FIRST
         self.review_at = self.window.begin if self.is_in_gap else self.window.finish
         """Time at which the prediction has to be repeated, or None if it never has to."""
         self._reviewed_at = now
