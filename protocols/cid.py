@@ -11,7 +11,7 @@ import hashlib
 import re
 from base64 import b32encode
 
-from protocols.errors import MeshError, ProtocolError
+from protocols.errors import InputError, MeshError, ProtocolError
 from protocols.types import Cid
 
 _HEAD = bytes((0x01, 0x55, 0x12, 0x20))
@@ -45,6 +45,12 @@ def cid_of(data: bytes | bytearray | memoryview) -> Cid:
     hasher = Hasher()
     hasher.update(data)
     return hasher.cid()
+
+
+def check_upload(cid: Cid, expected: Cid | None) -> None:
+    """Raise the `InputError` "hash-mismatch" if uploaded data lacks the CID that was announced."""
+    if expected not in (None, cid):
+        raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
 
 
 def check(text: str, blame: type[MeshError] = ProtocolError) -> Cid:

@@ -63,8 +63,14 @@ class HandlerBlobPort(BlobPort, Protocol):
     def put(self, data: bytes) -> Cid:
         """Store a complete blob and return its content id."""
 
-    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
-        """Store a stream as a blob, unless the stream raises. Return its content id and size."""
+    async def receive(
+        self, chunks: AsyncIterator[bytes], expected: Cid | None = None
+    ) -> tuple[Cid, int]:
+        """Store a stream as a blob, unless the stream raises. Return its content id and size.
+
+        Raises:
+            InputError: "hash-mismatch" if `expected` is given and is not the stream's content id.
+        """
 
     def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
         """Make room for a set of blobs, pin those that are intact, and return the rest."""

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from meshd.core.blob_ledger import BlobLedger
-from protocols.cid import cid_of
+from protocols.cid import check_upload, cid_of
 from protocols.errors import MeshError
 from protocols.types import Cid
 from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted, compacted, has_cid, part_of
@@ -142,9 +142,13 @@ class MemoryBlobStore:
         self.ledger.add(cid, len(blob), has_copy=has_copy)
         return cid
 
-    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+    async def receive(
+        self, chunks: AsyncIterator[bytes], expected: Cid | None = None
+    ) -> tuple[Cid, int]:
         """Store a stream as a blob, unless the stream raises. Return its content id and size."""
         data = b"".join([chunk async for chunk in chunks])
+        if expected is not None:
+            check_upload(cid_of(data), expected)
         self._check_disk(len(data))
         return self.put(data), len(data)
 

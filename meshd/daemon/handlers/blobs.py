@@ -90,6 +90,12 @@ class BlobsApi:
             for cid in sizes:
                 if (size := self._store.retain(cid)) is not None:
                     self._driver.post(BlobStored(cid, size))
+        if request.unhashed:
+            stored = await trio.to_thread.run_sync(self._store.view)
+            if {size for _, size, _ in stored}.intersection(request.unhashed):
+                return MissingBlobs(list(missing), needs_hashes=True)
+            total = sum(request.unhashed) + sum(sizes[cid] for cid in missing)
+            await trio.to_thread.run_sync(self._store.make_room, total)
         return MissingBlobs(list(missing))
 
     async def put(self, chunks: AsyncIterator[bytes], expected: Cid | None = None) -> StoredBlob:
@@ -101,8 +107,8 @@ class BlobsApi:
                 stored.
         """
         size_max = min(BLOB_BYTES_MAX, self._store.bytes_max or BLOB_BYTES_MAX)
-        async with aclosing(_checked(chunks, size_max, expected)) as checked:
-            cid, size = await self._store.receive(checked)
+        async with aclosing(_limited(chunks, size_max)) as limited:
+            cid, size = await self._store.receive(limited, expected)
         self._driver.post(BlobStored(cid, size))
         return StoredBlob(cid=cid, bytes=size)
 
@@ -198,7 +204,8 @@ class BlobsApi:
         rate = _Rate()
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
             self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind))
-            while not await self._is_intact(cid):
+            is_stored = await self._is_intact(cid)
+            while not is_stored:
                 end: Notification | None = None
                 with trio.move_on_after(PROGRESS_S):
                     end = await subscription.next()
@@ -207,6 +214,7 @@ class BlobsApi:
                     return
                 if not isinstance(end, BlobStored):
                     yield self._progress(cid, rate, "progress")
+                is_stored = self._store.has(cid)  # The store has hashed whatever has arrived since.
             row = self._progress(cid, rate, "stored")
             began = trio.current_time()
             # Repeat the last report: writing it fails once the client has disconnected.
@@ -241,21 +249,14 @@ class BlobsApi:
         )
 
 
-async def _checked(
-    chunks: AsyncIterator[bytes], size_max: int, expected: Cid | None
-) -> AsyncGenerator[bytes]:
-    """Pass on an upload, and raise if it is too large or does not have the expected CID."""
-    hasher = cids.Hasher()
+async def _limited(chunks: AsyncIterator[bytes], size_max: int) -> AsyncGenerator[bytes]:
+    """Pass on an upload, and raise "blob-too-large" once it exceeds `size_max` bytes."""
     size = 0
     async for chunk in chunks:
         size += len(chunk)
         if size > size_max:
             raise blob_too_large(size_max)
-        if expected is not None:
-            hasher.update(chunk)
         yield chunk
-    if expected is not None and (cid := hasher.cid()) != expected:
-        raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
 
 
 class _Rate:

@@ -1,8 +1,8 @@
 """Verifies the file of a stored blob while reading it.
 
-Whenever the SHA-256 hash that names a blob is computed, the running CRC-32 at each segment boundary
-is kept in memory. Any later range is checked against those, several times faster. CRC-32 detects
-every error of one bit, and misses other damage with a probability of 2^-32.
+Whenever the SHA-256 hash that names a blob is computed, the CRC-32 of each segment is kept in
+memory. Any later range is checked against those, several times faster. CRC-32 detects every error
+of one bit, and misses other damage with a probability of 2^-32.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import os
 import zlib
 from array import array
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 from meshd.core.blob_ledger import SEGMENT_BYTES, BlobEntry
 from protocols.cid import Hasher
@@ -19,6 +20,12 @@ from protocols.types import Cid
 
 READ_BYTES = 8 * SEGMENT_BYTES
 """Number of bytes that are read at a time when a file is hashed."""
+
+WRITE_BYTES = 2 << 20
+"""Amount of a stream that is collected for one call of the thread that hashes and writes it."""
+
+WRITE_CHUNKS_MAX = 256
+"""Maximum number of a stream's chunks that are collected for one write, however small they are."""
 
 
 class SegmentHasher(Hasher):
@@ -28,23 +35,21 @@ class SegmentHasher(Hasher):
         super().__init__()
         self.size = 0
         """Number of bytes supplied so far."""
-        self._running = array("I", [0])
+        self.crcs = array("I")
+        """The CRC-32 of each segment so far. The last segment may be incomplete."""
 
     @property
     def checksums(self) -> bytes:
-        """The CRC-32 of all bytes before each segment, and lastly that of all bytes."""
-        return self._running.tobytes()
+        """The segments' checksums in the form that a `BlobEntry` keeps."""
+        return self.crcs.tobytes()
 
     def update(self, data: bytes | bytearray | memoryview) -> None:
         super().update(data)
-        rest = memoryview(data)
-        while rest:
-            if not self.size % SEGMENT_BYTES:
-                self._running.append(self._running[-1])
-            part = rest[: SEGMENT_BYTES - self.size % SEGMENT_BYTES]
-            self._running[-1] = zlib.crc32(part, self._running[-1])
-            self.size += len(part)
-            rest = rest[len(part) :]
+        for offset, part in segments(self.size, data):
+            if not offset % SEGMENT_BYTES:
+                self.crcs.append(0)
+            self.crcs[-1] = zlib.crc32(part, self.crcs[-1])
+        self.size += len(data)
 
 
 def read_checked(
@@ -62,9 +67,8 @@ def read_checked(
     """
     low, high = checked
     checksums = entry.checksums  # Another reader may set them at any moment.
-    running = array("I", checksums or bytes(4))
+    crcs = array("I")
     hasher = SegmentHasher() if checksums is None else None
-    crc = running[_boundary(low)]
     end = low
     parts = []
     file = os.open(path, os.O_RDONLY)
@@ -72,13 +76,14 @@ def read_checked(
         for offset, data in _blocks(file, low, high, entry.size):
             end += len(data)
             if hasher is None:
-                crc = zlib.crc32(data, crc)
+                crcs.extend(zlib.crc32(part) for _, part in segments(offset, data))
             else:
                 hasher.update(data)
             parts.append(data[max(0, wanted[0] - offset) : max(0, wanted[1] - offset)])
     finally:
         os.close(file)
-    if end != high or not (hasher.cid() == cid if hasher else crc == running[_boundary(high)]):
+    expected = memoryview(checksums or b"").cast("I")[low // SEGMENT_BYTES :][: len(crcs)]
+    if end != high or not (hasher.cid() == cid if hasher else bytes(crcs) == bytes(expected)):
         return None
     if hasher is not None:
         entry.checksums = hasher.checksums
@@ -95,6 +100,41 @@ def hash_file(path: Path) -> tuple[Cid, int, bytes]:
     return hasher.cid(), hasher.size, hasher.checksums
 
 
+async def write_hashed(path: Path, chunks: AsyncIterator[bytes]) -> tuple[Cid, int, bytes]:
+    """Write a stream to a file, sync it, and return what `hash_file` would, without reading it."""
+    import trio  # Commands that only read a stopped daemon's store do not load it.
+
+    hasher = SegmentHasher()
+    batch: list[bytes] = []
+    size = 0
+
+    def write_batch(file: BinaryIO) -> None:
+        for data in batch:
+            hasher.update(data)
+            file.write(data)
+        batch.clear()
+        file.flush()
+
+    with await trio.to_thread.run_sync(lambda: path.open("wb")) as file:
+        async for chunk in chunks:
+            batch.append(chunk)
+            size += len(chunk)
+            if size - hasher.size >= WRITE_BYTES or len(batch) >= WRITE_CHUNKS_MAX:
+                await trio.to_thread.run_sync(write_batch, file)
+        await trio.to_thread.run_sync(write_batch, file)
+        await trio.to_thread.run_sync(os.fsync, file.fileno())
+    return hasher.cid(), size, hasher.checksums
+
+
+def segments(offset: int, data: bytes | bytearray | memoryview) -> Iterator[tuple[int, memoryview]]:
+    """Split the data at `offset` of a blob at segment boundaries; yield each offset and part."""
+    rest = memoryview(data)
+    while part := rest[: SEGMENT_BYTES - offset % SEGMENT_BYTES]:
+        yield offset, part
+        offset += len(part)
+        rest = rest[len(part) :]
+
+
 def _blocks(file: int, low: int, high: int, size: int) -> Iterator[tuple[int, bytes]]:
     """Yield a range in blocks, with the byte after the blob's end if the file has grown."""
     for offset in range(low, max(high, low + 1), READ_BYTES):
@@ -105,8 +145,3 @@ def _blocks(file: int, low: int, high: int, size: int) -> Iterator[tuple[int, by
                 break
             data += more
         yield offset, data
-
-
-def _boundary(offset: int) -> int:
-    """Return the index of a segment's start, or of the blob's end, among the checksums."""
-    return -(-offset // SEGMENT_BYTES)

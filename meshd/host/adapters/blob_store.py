@@ -28,7 +28,7 @@ from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLed
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
-from meshd.host.adapters.blob_check import hash_file, read_checked
+from meshd.host.adapters.blob_check import hash_file, read_checked, write_hashed
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
     allocated_bytes,
@@ -444,20 +444,19 @@ class BlobStore:
                 path.unlink()
         return cid
 
-    async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+    async def receive(
+        self, chunks: AsyncIterator[bytes], expected: Cid | None = None
+    ) -> tuple[Cid, int]:
         """Store a stream as a blob, unless the stream raises. Return its content id and size.
 
         Raises:
-            MeshError: "disk-full", or an error of `adopt`.
+            MeshError: "hash-mismatch" if `expected` is given and is not the stream's content id;
+                "disk-full", or an error of `adopt`.
         """
-        import trio  # Commands that only read a stopped daemon's store do not load it.
-
         path = self.fresh_path()
         try:
-            async with await trio.open_file(path, "wb") as file:
-                async for chunk in chunks:
-                    await file.write(chunk)
-            cid, size, checksums = await trio.to_thread.run_sync(hash_file, path)
+            cid, size, checksums = await write_hashed(path, chunks)
+            cids.check_upload(cid, expected)
             self.adopt(path, cid, size, checksums)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):

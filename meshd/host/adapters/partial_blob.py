@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from meshd.host.adapters.blob_check import SegmentHasher
+from meshd.core.blob_ledger import SEGMENT_BYTES
+from meshd.host.adapters.blob_check import SegmentHasher, segments
 from protocols.types import Cid
 
 HELD = ".held"
@@ -164,8 +165,9 @@ class PartialBlob:
         for low, high in self.missing(offset, offset + len(data)):
             run = memoryview(data)[low - offset : high - offset]
             _write_all(self._file, run, low)
-            entries += _ENTRY.pack(low, high - low, zlib.crc32(run))
             self._add_run(low, run)
+            for start, part in segments(low, run):
+                entries += _ENTRY.pack(start, len(part), self._crc_of(start, part))
             self._unsynced += high - low
         if entries:
             os.write(self._journal, entries)
@@ -200,6 +202,11 @@ class PartialBlob:
         with suppress(OSError):  # the disk may have become read-only; the next start cleans up
             self.path.unlink(missing_ok=True)
             self.drop_journal()
+
+    def _crc_of(self, offset: int, part: memoryview) -> int:
+        """Return the CRC-32 of a part of a segment, which is known if it is a whole hashed one."""
+        is_known = len(part) == SEGMENT_BYTES and offset + len(part) <= self._hashed
+        return self._hasher.crcs[offset // SEGMENT_BYTES] if is_known else zlib.crc32(part)
 
     def _sync(self) -> None:
         try:

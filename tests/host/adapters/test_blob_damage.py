@@ -5,8 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import sqlite3
+import zlib
 from array import array
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -316,3 +317,34 @@ def test_a_flipped_bit_in_the_schema_of_the_copies_does_not_prevent_a_start(
     restarted.hold(b"other")
     restarted.flush()
     assert restarted.get(cid) == b"small"
+
+
+async def stream_of(data: bytes) -> AsyncIterator[bytes]:
+    """Yield data in more chunks than one write takes."""
+    step = len(data) // (blob_check.WRITE_CHUNKS_MAX + 9)
+    for offset in range(0, len(data), step):
+        yield data[offset : offset + step]
+
+
+async def test_an_upload_is_stored_only_under_its_announced_cid(store: Any) -> None:
+    with pytest.raises(MeshError, match="the data has the CID"):
+        await store.receive(stream_of(DATA[1:]), CID)
+    assert not store.cids()
+    assert await store.receive(stream_of(DATA), CID) == (CID, len(DATA))
+    assert store.get(CID) == DATA
+
+
+def test_a_download_computes_one_checksum_for_each_segment(
+    disk: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes: list[int] = []
+    crc32 = zlib.crc32
+
+    def counted(data: bytes, value: int = 0) -> int:
+        sizes.append(len(data))
+        return crc32(data, value)
+
+    monkeypatch.setattr(zlib, "crc32", counted)
+    disk.write(CID, 0, DATA[: 2 * SEGMENT_BYTES], len(DATA))
+    assert sizes == [SEGMENT_BYTES] * 2
+    assert disk.resume(CID) == (len(DATA), ((0, 2 * SEGMENT_BYTES),))

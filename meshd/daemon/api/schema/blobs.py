@@ -48,13 +48,20 @@ class PrepareBlobsRequest(Request, frozen=True):
 
     blobs: dict[str, Count]
     """The size of each blob in bytes, by content id."""
+    unhashed: tuple[Count, ...] = ()
+    """The sizes in bytes of further blobs, whose content ids the client has not computed."""
 
 
-class MissingBlobs(msgspec.Struct):
+class MissingBlobs(msgspec.Struct, omit_defaults=True):
     """The blobs that the client still has to upload. The store has room for them."""
 
     missing: list[str]
     """Content ids of the listed blobs that are not in the store."""
+    needs_hashes: bool = False
+    """Whether a stored blob has one of the `unhashed` sizes, and so may be the same blob.
+
+    No room is then made for those blobs, and the client should ask again with their content ids.
+    """
 
 
 class KeepBlobRequest(Request, frozen=True):
