@@ -31,9 +31,10 @@ from meshd.cli.output import (
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.download import BlobDownload, parts_of
-from meshd.client.upload import ASKED_FIRST_BYTES, upload
+from meshd.client.upload import ASKED_FIRST_BYTES, upload, upload_unhashed
 from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.disk_space import blob_too_large
+from meshd.host.adapters.machine_memory import reuse_freed_memory
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols import cid as cids
@@ -68,7 +69,7 @@ def put(
     Example: meshd blob put image.npy
     """
     client = Client(home)
-    blobs = BlobSet()
+    reuse_freed_memory()
     with content_of(file) as content:
         is_large = content.size >= ASKED_FIRST_BYTES
         if is_large and content.size > (most := client.get("/v1/status")["blob_bytes_max"]):
@@ -76,10 +77,14 @@ def put(
         # `get` would mistake a file that starts like a manifest for a list of parts, so such a
         # file is wrapped in a real manifest.
         is_manifest = bytes(content.between(0, len(MANIFEST_HEAD))) == MANIFEST_HEAD
-        with working(f"hashing {file}"):
-            cid = blobs.add_in_parts(content) if is_manifest else blobs.add(content)
         with TransferProgress(quiet=json) as progress:
-            upload(client, blobs, progress.advance)
+            cid = None if is_manifest else upload_unhashed(client, content, progress.advance)
+        if cid is None:
+            blobs = BlobSet()
+            with working(f"hashing {file}"):
+                cid = blobs.add_in_parts(content) if is_manifest else blobs.add(content)
+            with TransferProgress(quiet=json) as progress:
+                upload(client, blobs, progress.advance)
     stored: dict[str, Any] = {"cid": cid, "bytes": content.size}
     if json:
         print_json(stored)

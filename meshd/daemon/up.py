@@ -31,6 +31,7 @@ from meshd.host.adapters.clock import is_synchronised
 from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.adapters.log_file import LogFile
 from meshd.host.adapters.lost_store import STORE
+from meshd.host.adapters.machine_memory import reuse_freed_memory
 from meshd.host.adapters.terminal import working
 from meshd.host.config import Config
 from protocols.errors import MeshError
@@ -201,6 +202,7 @@ async def _main(
                 daemon.driver.report(reset)
             life.start_soon(write_log, daemon, LogFile(home, json=config.log_json))
             freeze_garbage()
+            reuse_freed_memory()
             notify_systemd("READY=1")
         nursery.cancel_scope.cancel()
 

@@ -1,4 +1,7 @@
-"""The memory that this process may use: the machine's, or the limit of its control group."""
+"""The memory that this process may use: the machine's, or the limit of its control group.
+
+This module also tunes the allocator for streaming.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,9 @@ from pathlib import Path, PurePosixPath
 
 _LIMIT_FILES = {"cgroup2": "memory.max", "cgroup": "memory.limit_in_bytes"}
 """The file with a group's memory limit, by the file system type of cgroup v2 and of v1."""
+
+_REUSED_BLOCK_BYTES = 8 << 20
+"""Size up to which glibc takes blocks from a heap. It keeps up to twice as much free there."""
 
 
 def usable_memory_bytes(root: Path = Path("/")) -> int:
@@ -24,6 +30,15 @@ def usable_memory_bytes(root: Path = Path("/")) -> int:
         with suppress(OSError, ValueError):  # A group without a limit has no file, or "max".
             sizes.append(int(path.read_bytes()))
     return min(size for size in sizes if size > 0)
+
+
+def reuse_freed_memory() -> None:
+    """Make glibc keep freed buffers for reuse, instead of returning them to the kernel at once.
+
+    A transfer otherwise takes a page fault for every 4 kB that it moves. Freeing one large block
+    raises the dynamic mmap and trim thresholds (see mallopt(3)). Other allocators ignore it.
+    """
+    bytes(_REUSED_BLOCK_BYTES)
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

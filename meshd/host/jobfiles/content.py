@@ -72,6 +72,18 @@ class Content:
             end = end - size
         return Content(tuple(extents))
 
+    def parts(self) -> list[Content]:
+        """Return the slices in which a multi-part file is stored.
+
+        Raises:
+            InputError: "file-too-large" if the content exceeds `FILE_BYTES_MAX`.
+        """
+        if self.size > FILE_BYTES_MAX:
+            message = f"the file has {self.size:,} bytes; the limit is {FILE_BYTES_MAX:,}"
+            raise InputError("file-too-large", message)
+        offsets = range(0, self.size, FILE_PART_BYTES)
+        return [self.between(offset, offset + FILE_PART_BYTES) for offset in offsets]
+
     def chunks(self) -> Iterator[bytes]:
         """Yield the bytes in order, reading files in chunks of at most `READ_BYTES`.
 
@@ -184,12 +196,7 @@ class BlobSet:
         Raises:
             InputError: "file-too-large" if the content exceeds `FILE_BYTES_MAX`.
         """
-        if content.size > FILE_BYTES_MAX:
-            message = f"the file has {content.size:,} bytes; the limit is {FILE_BYTES_MAX:,}"
-            raise InputError("file-too-large", message)
-        offsets = range(0, content.size, FILE_PART_BYTES)
-        pieces = [content.between(offset, offset + FILE_PART_BYTES) for offset in offsets]
-        parts = [FilePart(self.add(piece), piece.size) for piece in pieces]
+        parts = [FilePart(self.add(piece), piece.size) for piece in content.parts()]
         manifest = self.add(Content.of(encode_manifest(parts)))
         self.parts[manifest] = [part.cid for part in parts]
         return manifest
