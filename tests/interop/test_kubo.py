@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
@@ -16,45 +13,21 @@ import trio
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
 from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Kept, Status
 from protocols.types import JobId
-from tests import patience
 from tests.host.adapters.client_harness import DATA, NAME, RUNNING, FakeService, chunks, framed
 from tests.host.adapters.libp2p_hosts import running_hosts
+from tests.interop.kubo_daemon import running_kubo
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(not shutil.which("ipfs"), reason="kubo (ipfs) is not installed"),
 ]
 
-ISOLATED: dict[str, Any] = {
-    "Addresses": {"Swarm": ["/ip4/127.0.0.1/tcp/0"], "API": "/ip4/127.0.0.1/tcp/0"},
-    "AutoConf": {"Enabled": False},
-    "AutoNAT": {"ServiceMode": "disabled"},
-    "AutoTLS": {"Enabled": False},
-    "Bootstrap": [],
-    "DNS": {"Resolvers": {}},
-    "Discovery": {"MDNS": {"Enabled": False}},
-    "Experimental": {"Libp2pStreamMounting": True},
-    "Ipns": {"DelegatedPublishers": []},
-    "Plugins": {"Plugins": {"telemetry": {"Disabled": True}}},
-    "Routing": {"Type": "none", "DelegatedRouters": []},
-    "Swarm": {"DisableNatPortMap": True},
-}
-"""The settings that keep kubo on loopback, and let it forward a port to a libp2p protocol."""
-
 
 @pytest.fixture
 def kubo(tmp_path: Path) -> Iterator[dict[str, str]]:
     """Run a kubo daemon, and yield the environment of its commands."""
-    environment = os.environ | {"IPFS_PATH": str(tmp_path), "IPFS_TELEMETRY": "off"}
-    subprocess.run(["ipfs", "init", "--profile", "test"], env=environment, check=True)
-    config = tmp_path / "config"
-    config.write_text(json.dumps(json.loads(config.read_text()) | ISOLATED))
-    with subprocess.Popen(["ipfs", "daemon"], env=environment) as daemon:
-        try:
-            patience.until((tmp_path / "api").exists, 30)
-            yield environment
-        finally:
-            daemon.kill()
+    with running_kubo(tmp_path) as daemon:
+        yield daemon.environment
 
 
 async def test_kubo_identifies_pings_and_asks_a_host(kubo: dict[str, str]) -> None:
