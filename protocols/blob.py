@@ -83,7 +83,7 @@ class Missing(msgspec.Struct, frozen=True, array_like=True, tag="missing"):
 
 
 class Referral(msgspec.Struct, frozen=True, array_like=True, tag="referral"):
-    """The reply to a `Want` that sends the requester to a node with a faster route to it."""
+    """The reply to a `Want` that sends the requester to a faster or nearer holder."""
 
     cid: Cid_
     holder: Node_
