@@ -17,7 +17,7 @@ from meshd.network.blobs.blobs import FETCHES_MAX
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
-from meshd.network.forwarding.custody import CONTROL_SHARE, TIMERS_MAX
+from meshd.network.forwarding.custody import TIMERS_MAX
 from meshd.network.forwarding.forwarder import SEEN_MAX
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX, FLIGHT_PACKETS_MIN, frame_bytes
 from meshd.network.gossip.gossip import TABLE_MAX
@@ -105,7 +105,8 @@ def _readers_of(parts: int) -> tuple[Reader, ...]:
 def check_running_sums(host: Host) -> None:
     """Check a node's running totals of held and in-flight bytes against its actual packets."""
     store = host.running.forwarder.tables().custody
-    size = sum(len(custody.packet.payload) for custody in store.packets.values())
+    counted = [each.packet for key, each in store.packets.items() if key not in store.surplus]
+    size = sum(len(packet.payload) for packet in counted)
     require(size == store.bytes, "the count of held bytes matches the packets", host.name)
     flight: Counter[tuple[str, int]] = Counter()
     for custody in store.packets.values():
@@ -122,10 +123,9 @@ def check_running_sums(host: Host) -> None:
         host.name,
         flight,
     )
-    others = sum(each.packet.priority is not Priority.CONTROL for each in store.packets.values())
-    held_max = host.running.context.budget.custody_packets
+    others = sum(packet.priority is not Priority.CONTROL for packet in counted)
     require(
-        others <= held_max - held_max // CONTROL_SHARE,
+        others <= store.budget.data_packets,
         "a part of the store is reserved for control packets",
         host.name,
     )
@@ -140,19 +140,19 @@ def check_running_sums(host: Host) -> None:
 def _forwarding(node: Node) -> tuple[Usage, ...]:
     budget = node.context.budget
     custody, seen, _ = node.forwarder.tables()
-    flight_bytes = idle_queues = 0
+    excess_bytes = idle_queues = 0
     for link in custody.links.values() if custody.packets else ():
-        flight_bytes = max(flight_bytes, link.flight_bytes)
+        excess_bytes = max(excess_bytes, link.flight_bytes - link.budget.link_bytes)
         if link.has_queue:
             idle_queues += sum(
                 bool(lane.queue) and lane.flight_count < FLIGHT_PACKETS_MIN for lane in link.lanes
             )
     return (
-        ("packets held", len(custody.packets), budget.custody_packets),
+        ("packets held", len(custody.packets) - len(custody.surplus), budget.custody_packets),
         ("bytes held", custody.bytes, budget.custody_bytes),
-        ("packets remembered", len(seen), SEEN_MAX),
+        ("packets remembered", len(seen), budget.scale(SEEN_MAX)),
         ("timers", len(custody.timers), budget.scale(TIMERS_MAX)),
-        ("bytes in flight", flight_bytes, budget.link_bytes + 2 * FLIGHT_BYTES_MAX),
+        ("bytes in flight beyond the window", excess_bytes, 2 * FLIGHT_BYTES_MAX),
         ("queues that wait for an open window", idle_queues, 0),
     )
 

@@ -23,7 +23,6 @@ from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from meshd.routing.directory import Directory
 from protocols.forward import Packet
 from protocols.priority import Priority
-from protocols.transfer_budget import CONTROL_SHARE as CONTROL_SHARE
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import Instant, NodeId
 
