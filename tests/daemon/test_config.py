@@ -36,6 +36,8 @@ def test_the_order_of_sources(tmp_path: Path) -> None:
         ),
         ('pass_tolerance = "-1s"', "pass_tolerance must be a duration"),
         ("pass_tolerance = 90", "pass_tolerance"),
+        ("transfer_memory_mb = 63", "transfer_memory_mb.*64"),
+        ('transfer_memory_mb = "65G"', "transfer_memory_mb.*65,?536"),
     ],
 )
 def test_a_bad_key_is_named(tmp_path: Path, text: str, message: str) -> None:

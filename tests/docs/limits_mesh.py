@@ -20,20 +20,22 @@ PACKETS = (
         "",
         "store-full",
     ),
+    Limit("`transfer_memory_mb`, in MiB", "protocols:TRANSFER_MEMORY_MB_MAX", "", "bad-config"),
     Limit(
-        "packets that a node stores for forwarding",
+        "packets that a node stores for forwarding, for each 64 MiB of `transfer_memory_mb`",
         "meshd.network.forwarding:HELD_MAX",
         "",
         "store-full",
     ),
     Limit(
-        "total payload of the packets that a node stores",
+        "total payload of the packets that a node stores, with the default budget",
         "meshd.network.forwarding:HELD_BYTES_MAX",
         "bytes",
         "store-full",
     ),
     Limit(
-        "unacknowledged data in flight to one neighbour, beyond 1 MiB for each other priority",
+        "unacknowledged data in flight to one neighbour, beyond 1 MiB for each other priority, "
+        "with the default budget",
         "meshd.network.forwarding:LINK_FLIGHT_BYTES_MAX",
         "bytes",
     ),

@@ -90,7 +90,7 @@ class Custody(msgspec.Struct, frozen=True, gc=False):
     wake_at: Instant
     """Time at which the packet is next retransmitted, rerouted or found to have expired."""
     tries: int = 0
-    """Number of times the packet has been transmitted to the current next hop."""
+    """Number of times the packet has been sent to the current next hop since any refusal."""
     queued_for: NodeId | None = None
     """The neighbour whose full send window the packet is waiting for, if any."""
     busy_count: int = 0

@@ -173,6 +173,24 @@ class FlowControl:
         if packet.priority is not Priority.BULK:
             self._router.local_health.on_late_answer(late_ns)
 
+    def on_busy(self, node: NodeId, custody: Custody, delay_ns: Duration, now: Instant) -> None:
+        """Schedule the retry of a packet that a neighbour has refused as "busy".
+
+        A large node must not offer a small one its whole store after every `delay_ns`. Its bulk
+        therefore keeps its place in the window, and its other packets wait longer in proportion.
+        """
+        store = self._custody
+        budget = store.link(node).budget
+        packet = custody.packet
+        if packet.priority is Priority.BULK and budget < store.budget:
+            custody = replace(custody, tries=0)
+        else:
+            by_count = (len(store.packets) - store.bulk_count) // budget.custody_packets
+            delay_ns *= max(1, by_count, (store.bytes - store.bulk_bytes) // budget.custody_bytes)
+            custody = Custody(packet, None, now, busy_count=custody.busy_count, is_parked=True)
+        wake_at = min(now + delay_ns, expiry(packet))
+        store.update(replace(custody, wake_at=wake_at, busy_count=custody.busy_count + 1))
+
     def behind_earlier_until(self, custody: Custody) -> Instant:
         """Return the time until which to postpone the retransmission of a packet, or 0 not to.
 
@@ -181,7 +199,7 @@ class FlowControl:
         is still transmitting it, at a rate that may have been measured only since it was sent. On
         such a link, the packets of other priorities may be ahead of it too.
         """
-        if custody.sent_to is None:
+        if custody.sent_to is None or not custody.tries:
             return 0
         lane = self._custody.lane(custody.sent_to, custody.packet.priority)
         byte_ns = self._router.measured_byte_times_ns(custody.sent_to)[0]

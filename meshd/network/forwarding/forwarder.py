@@ -518,7 +518,8 @@ class Forwarder:
         if custody is None or custody.sent_to != node:
             return []
         if refused.code == "busy" and custody.busy_count < BUSY_MAX:
-            return self._requeue(replace(custody, busy_count=custody.busy_count + 1), now + BUSY_NS)
+            self._flow.on_busy(node, custody, BUSY_NS, now)
+            return []
         return self._avoid(custody, node, now)
 
     def _route_all(self, keys: list[Key], now: Instant) -> list[Effect]:

@@ -189,6 +189,23 @@ async def test_only_a_far_link_gets_a_large_window(
         assert len(stream.unread) == window and not session.is_closed
 
 
+@pytest.mark.parametrize(("pause_s", "window"), [(0, 3 << 20), (0.002, WINDOW_BYTES_MAX)])
+async def test_a_large_budget_widens_the_window_of_a_fast_reader_only(
+    pause_s: float, window: int, autojump_clock: MockClock
+) -> None:
+    async with session_and_peer() as (session, peer, replies):
+        stream = await session.accept_stream()
+        stream.window_bytes_max = 3 * FAR_WINDOW_BYTES_MAX
+        session.rtt_s = 0.01
+        for _ in range(60):
+            peer.send(data(bytes(32_768)))
+            await stream.read()
+            await trio.sleep(pause_s)
+        await settle()
+        credit = sum(HEADER.unpack(frame)[4] for frame in replies)
+        assert FIRST_WINDOW_BYTES + credit - 60 * 32_768 == window
+
+
 async def test_the_pump_delivers_frames_until_the_node_is_full(mock_clock: MockClock) -> None:
     """Backpressure then withholds the link's credit, but the session still answers."""
     delivered: list[tuple[bytes, str]] = []

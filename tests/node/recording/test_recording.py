@@ -53,7 +53,9 @@ from protocols.types import MINUTE, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.protocols import field_strategies
 
-HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", SECOND, 0, 1.0)
+HEADER = RecordingHeader(
+    "1.2", "3.11", NodeConfig(NodeId("me"), "me", transfer_memory_mb=2_048), "seed", SECOND, 0, 1.0
+)
 """The header of every recording in these tests."""
 
 TEXT = st.text(string.ascii_letters + "é→", min_size=1, max_size=40)
