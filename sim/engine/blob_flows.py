@@ -118,6 +118,8 @@ class BlobFlow:
     grows_at: Instant = 0
     arrival: int | None = None
     """The order of arrival at the source, or None unless the flow takes turns on its first link."""
+    uncharged: Counter[tuple[NodeId, ...]] = field(default_factory=Counter)
+    """The bytes on each path that the node's account of traffic does not have yet."""
 
     @property
     def rank(self) -> Rank:
@@ -150,6 +152,12 @@ class BlobFlow:
         paths = len(self.subflows)
         is_uneven = paths > 1 and self.side_window * paths < self.window
         return is_uneven or self.window < self.blobs.window_max(self.fetch)
+
+    def charge_traffic(self) -> None:
+        """Update the node's account of traffic, which is too costly to do in every step."""
+        for path, size in self.uncharged.items() if self.is_alive else ():
+            self.host.running.context.blob_traffic.add(self.fetch.cid, path, size)
+        self.uncharged.clear()
 
     def set_limits(self, now: Instant) -> None:
         """Divide the request window among the paths, and clear their rates."""
@@ -265,10 +273,10 @@ class BlobFlows:
             return
         self._step_at = None
         self._move()
-        is_up = {arc: self._is_up(arc, now) for arc in self._capacities}
+        down = {arc for arc in self._capacities if not self._is_up(arc, now)}
         for flow in list(self._flows.values()):
             arcs = (arc for subflow in flow.subflows for arc in subflow.arcs)
-            is_routed = now < flow.routed_until and all(is_up.get(arc, True) for arc in arcs)
+            is_routed = now < flow.routed_until and (not down or down.isdisjoint(arcs))
             is_running = flow.is_open and flow.blobs.is_running(flow.fetch)
             if not is_running or not (is_routed or self._route(flow)):
                 self._fall_back(flow)
@@ -283,8 +291,12 @@ class BlobFlows:
         self._end(flow, PieceWritten(flow.fetch.cid, 0, 0))
 
     def _end(self, flow: BlobFlow, event: Event) -> None:
-        del self._flows[flow.host.index, flow.fetch.cid]
+        self._remove(flow)
         self._simulator.post(flow.host, event)
+
+    def _remove(self, flow: BlobFlow) -> None:
+        flow.charge_traffic()
+        del self._flows[flow.host.index, flow.fetch.cid]
 
     def _set_rates(self, now: Instant) -> None:
         pushed = [subflow for each in self._transfers for subflow in each.subflows]
@@ -335,10 +347,11 @@ class BlobFlows:
         if now == since:
             return
         shares = self._unused_shares(since, now)
+        faulty = set(filter(self.arcs.is_faulty, shares))
         carried: defaultdict[Arc, float] = defaultdict(float)
 
         def size_of(subflow: Subflow) -> float:
-            return subflow.rate * (now - since) * min(shares[arc] for arc in subflow.arcs)
+            return subflow.rate * (now - since) * min(map(shares.__getitem__, subflow.arcs))
 
         for subflow, size in (moved for each in self._transfers for moved in each.move(size_of)):
             self._meter.add(subflow.path, size, is_fetch=False)
@@ -348,17 +361,21 @@ class BlobFlows:
             if not flow.is_open:
                 continue
             for subflow in (each for each in flow.subflows if each.rate):
-                size = 0.0 if any(map(self.arcs.is_faulty, subflow.arcs)) else size_of(subflow)
+                size = size_of(subflow) if faulty.isdisjoint(subflow.arcs) else 0.0
                 flow.credit_bytes += size
                 flow.fetch.byte_hops += round(size * len(subflow.arcs))
-                path = subflow.path
-                self._meter.add(path, size)
-                flow.host.running.context.blob_traffic.add(flow.fetch.cid, path, round(size))
+                flow.uncharged[subflow.path] += round(size)
+                self._meter.add(subflow.path, size)
                 for arc in subflow.arcs:
                     carried[arc] += size
             if flow.blobs.is_running(flow.fetch):
                 flow.blobs.on_flowed(flow.fetch, now)
+            if now // STEP_NS > since // STEP_NS:
+                flow.charge_traffic()
             self._deliver(flow)
+        self._count_on_links(carried, now)
+
+    def _count_on_links(self, carried: dict[Arc, float], now: Instant) -> None:
         for arc, size in carried.items():
             self._medium.count_flow(arc.link, arc.side, round(size), now)
         for arc in self._capacities:
@@ -407,7 +424,7 @@ class BlobFlows:
             self.moved_bytes += high - low
         if code == "stored":
             now = self._simulator.now
-            del self._flows[flow.host.index, fetch.cid]
+            self._remove(flow)
             self._simulator.schedule(now + flow.tail_ns(now), self._report_stored, (flow,))
         elif not fetch.gaps:
             self._fall_back(flow)

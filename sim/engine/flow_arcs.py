@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple, TypeAlias
@@ -144,7 +145,7 @@ class Arc:
         return self.link.channel.rate_at(now, self.side) / (8 * SECOND)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class Subflow:
     """The part of a flow that takes one path."""
 
@@ -157,7 +158,7 @@ class Subflow:
     """The max-min fair rate, in bytes per nanosecond."""
     windows: Sequence[WindowUse] = ()
 
-    @property
+    @cached_property
     def path(self) -> tuple[NodeId, ...]:
         return (self.arcs[0].sender.id, *(arc.receiver.id for arc in self.arcs))
 

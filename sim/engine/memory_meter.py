@@ -17,7 +17,7 @@ from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.custody import Custody
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.transfer_budget import TRANSFER_MEMORY_MB_MAX
-from protocols.types import MILLISECOND, SECOND, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 from sim.engine.flow_arcs import Arc, FlowArcs, MemoryWindow, Subflow, WindowUse
 from sim.engine.flow_rates import share_fairly
 from sim.engine.medium import Medium
@@ -73,6 +73,8 @@ class MemoryMeter:
         self._arcs = FlowArcs(medium)
         self._batch: dict[_Path, _PathUse] = {}
         self._batch_until: Instant = 0
+        self._since = self._added_at = simulator.now
+        """The times of the last bytes of the previous batch, and of this one."""
         self._line_rates: dict[Arc, float] = {}
         self._costs: dict[_Ends, _Cost] = {}
 
@@ -93,6 +95,8 @@ class MemoryMeter:
             self._batch_until = self._simulator.now + BATCH_NS
             self._line_rates = {}
             self._arcs.keep(())
+            self._since = self._added_at
+        self._added_at = self._simulator.now
         if use := self._batch.get(path) or self._new_use(path, is_fetch=is_fetch):
             self._batch[path] = use
             use.size_bytes += size_bytes
@@ -113,11 +117,11 @@ class MemoryMeter:
             largest = f"`transfer_memory_mb = {TRANSFER_MEMORY_MB_MAX}`"
             return [f"{finding}; even the largest budget, {largest}, cannot fill their links"]
         size_mb = min(1 << ceil(log2(HEADROOM * needed_mb)), TRANSFER_MEMORY_MB_MAX)
-        advice = f"set `transfer_memory_mb = {size_mb}` under `node`"
         nodes = {node for cost in slowed.values() for node in cost.nodes}
         hosts = filter(None, map(self._simulator.host_of, nodes))
         small = sorted(host.name for host in hosts if host.config.transfer_memory_mb < size_mb)
-        return [f"{finding}; {advice}, or under `hardware` for {some_names(small, 4)}"]
+        advice = f"set `transfer_memory_mb = {size_mb}` for {some_names(small, 5)}"
+        return [f"{finding}; {advice}, under `node` or `hardware`"]
 
     def _new_use(self, path: _Path, *, is_fetch: bool) -> _PathUse | None:
         """Describe a path as it is now, or return None if it is down or needs little memory."""
@@ -166,16 +170,24 @@ class MemoryMeter:
             by_ends[use.ideal.arcs[0].sender.name, use.ideal.arcs[-1].receiver.name].append(use)
             for window, held_ns in use.actual.windows:
                 needs_mb[window] += use.ideal.rate * held_ns * window.memory_mb / window.size_bytes
+        span_ns = self._added_at - self._since
         return {
-            ends: _added(self._costs.get(ends, _Cost()), paths, needs_mb)
+            ends: _added(self._costs.get(ends, _Cost()), paths, needs_mb, span_ns)
             for ends, paths in by_ends.items()
         }
 
 
-def _added(cost: _Cost, uses: list[_PathUse], needs_mb: dict[MemoryWindow, float]) -> _Cost:
-    """Add the paths of one pair of nodes to its cost, given the budget that each window needs."""
+def _added(
+    cost: _Cost, uses: list[_PathUse], needs_mb: dict[MemoryWindow, float], span_ns: Duration
+) -> _Cost:
+    """Add the paths of one pair of nodes to its cost.
+
+    Args:
+        needs_mb: The budget that each window needs for the rates that links allow.
+        span_ns: The longest time that the bytes can have taken.
+    """
     size_bytes = sum(use.size_bytes for use in uses)
-    actual_ns = size_bytes / sum(use.actual.rate for use in uses)
+    actual_ns = min(span_ns, size_bytes / sum(use.actual.rate for use in uses))
     ideal_ns = size_bytes / sum(use.ideal.rate for use in uses)
     windows = (window for use in uses for window, _ in use.actual.windows)
     lacking = [needs_mb[window] for window in windows if needs_mb[window] > window.memory_mb]
