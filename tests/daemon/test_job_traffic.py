@@ -51,8 +51,10 @@ def constellation(ground_rate_bps: float = 1e8) -> World:
     return world
 
 
-def run_job(world: World, home: str, **keys: int) -> JobView:
-    asked = Submit(source=home, sink=home, shards=6, model_bytes=4 * MB, output_bytes=MB, **keys)
+def run_job(world: World, home: str, model_mb: int = 4, **keys: int) -> JobView:
+    asked = Submit(
+        source=home, sink=home, shards=6, model_bytes=model_mb * MB, output_bytes=MB, **keys
+    )
     name = submit_job(world, asked)
     world.run_for(SECOND)
     job = world.node(home).scheduler.coordinator.store.jobs[name]
@@ -94,13 +96,15 @@ def test_the_figures_are_the_bytes_that_the_links_carried(keys: dict[str, int]) 
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("stages", "ground_rate_bps"), [(1, 1e8), (2, 1e10)])
+@pytest.mark.parametrize(
+    ("stages", "ground_rate_bps", "model_mb"), [(1, 1e8, 4), (2, 1e10, 4), (1, 1e10, 17)]
+)
 def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
-    stages: int, ground_rate_bps: float
+    stages: int, ground_rate_bps: float, model_mb: int
 ) -> None:
     world = constellation(ground_rate_bps)
     asked = Submit(source="London", sink="London", shards=6, stages=stages, guardians=1)
-    asked = msgspec.structs.replace(asked, model_bytes=4 * MB, output_bytes=MB)
+    asked = msgspec.structs.replace(asked, model_bytes=model_mb * MB, output_bytes=MB)
     scratch = MemoryBlobStore()
     sizes: dict[Cid, int | None] = {}
 
@@ -119,7 +123,9 @@ def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
         names=SimpleNamespace(name_of=world.name_of),
     )
     planned = JobPlanner(context, spec, sizes).plan().traffic
-    measured = traffic_of(world, "London", run_job(world, "London", guardians=1, stages=stages))
+    measured = traffic_of(
+        world, "London", run_job(world, "London", model_mb, guardians=1, stages=stages)
+    )
     assert planned is not None and planned.unknown == []
     assert planned.down_bytes == measured.down_bytes == 6 * MB
     assert planned.up_bytes == pytest.approx(measured.up_bytes, rel=0.1)

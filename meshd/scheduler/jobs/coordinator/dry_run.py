@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from random import Random
 
-from meshd.network.blobs.referrals import REFERRED_NS
+from meshd.network.blobs.referrals import REFERRED_NS, SPREAD_BYTES
 from meshd.scheduler.jobs.coordinator.verification import sample_copies
 from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.ready_rows import ReadyRows
@@ -261,13 +261,14 @@ class DryRun:
     def _as_fetched(self, lot: Lot, row: int, node: NodeId) -> Lot:
         """Return a row's lot as the blob layer treats it.
 
-        A blob that the origin sends too quickly to be worth a referral is a different blob for each
+        A blob that is too small and quick to be worth a referral is a different blob for each
         node. The sink fetches no output of a verification copy.
         """
         holders = self._context.blob_holders
         blobs = tuple(
             blob
             if holders.has(node, blob.cid)
+            or blob.size_bytes >= SPREAD_BYTES
             or blob.size_bytes * self._byte_ns(blob.origin or self._me, node) >= REFERRED_NS
             else blob._replace(cid=Cid(f"{blob.cid}-for-{node}"))
             for blob in lot.blobs
