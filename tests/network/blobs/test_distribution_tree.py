@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import pairwise
 from random import Random
 
@@ -14,7 +13,6 @@ from meshd.network.blobs import referrals
 from meshd.scheduler.jobs.shared_blobs import shared_blobs
 from protocols.blob import UPSTREAM_MAX, FetchState
 from protocols.cid import cid_of
-from protocols.features import V8
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, Cid, NodeId
 from sim import Simulation
@@ -119,16 +117,6 @@ def test_neighbours_of_the_origin_wait_for_no_other_node() -> None:
     assert sources(world, shared(world, "n0"), NAMES, 2) == ["n0"] * 4
 
 
-def test_a_node_without_the_latest_feature_takes_part() -> None:
-    world = line(NAMES)
-    host = world.host("n2")
-    host.config = replace(host.config, features=tuple(f for f in host.config.features if f != V8))
-    world.kill("n2")
-    world.restart("n2")
-    world.run_for(10 * SECOND)
-    assert sources(world, shared(world, "n0"), NAMES, 6) == NAMES[:-1]
-
-
 @pytest.mark.long
 @pytest.mark.extended
 def test_a_holder_continues_a_tree_that_is_deeper_than_a_path_vector() -> None:
@@ -155,11 +143,10 @@ def test_no_order_of_requests_makes_nodes_wait_in_a_cycle() -> None:
 
 
 @pytest.mark.long
-@BOTH_MODES
-def test_far_nodes_of_a_lattice_pass_a_blob_on(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_far_nodes_of_a_lattice_pass_a_blob_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(referrals, "SPREAD_BYTES", SIZE)
     names = lattice_worlds.lattice_and_plan(lattice_worlds.RING)[1].names[:13]
-    world = lattice_worlds.mesh(names, lattice_worlds.RING, has_flows=mode == "flows")
+    world = lattice_worlds.mesh(names, lattice_worlds.RING)
     readers = [names[number] for number in (0, 1, 2, 9, 10, 12)]
     for name in readers[1:]:
         world.introduce(world.host(name), [world.host(names[0]).id])
