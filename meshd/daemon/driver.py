@@ -72,6 +72,7 @@ from meshd.network.blobs.disk_effects import (
     DISK_EFFECTS,
     DiskEffect,
     perform_disk_effects,
+    split_batch,
     started_with,
 )
 from meshd.node.node import Node
@@ -292,9 +293,13 @@ class Driver:
                 changes stay in memory and are committed when the store recovers.
         """
         self.post(event)
+        await self._wait_until_handled()
+        await self.wait_for_commits()
+
+    async def _wait_until_handled(self) -> None:
+        """Wait until the node has handled all events that have been posted so far."""
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
-        await self.wait_for_commits()
 
     async def request(
         self, body: UserRequest, caller: RequestCaller = NODE_OWNER, facts: HostFacts = HEALTHY_HOST
@@ -603,8 +608,9 @@ class Driver:
         """Run the loop that reads, writes and hashes blobs in a thread, one batch at a time."""
         while True:
             await self._disk_wakeup.wait()
-            effects = [effect for effect in self._disk_queue if not self._is_outdated(effect)]
-            self._disk_queue = []
+            batch, self._disk_queue = split_batch(self._disk_queue)
+            effects = [effect for effect in batch if not self._is_outdated(effect)]
+            has_rest = bool(self._disk_queue)
             self._disk_wakeup = trio.Event()
             self._damaged_in_batch = set()
             with self.ports.blobs.sparing_unreported():
@@ -613,6 +619,9 @@ class Driver:
             for event in events:
                 self.post(self._unless_damaged(event))
             self._damaged_in_batch = None
+            if has_rest:  # A disk that outruns the node would put a whole window into the inbox.
+                await self._wait_until_handled()
+                self._disk_wakeup.set()
 
     def _is_outdated(self, effect: DiskEffect) -> bool:
         return self.node.blobs.is_outdated(effect, self._inbox_blobs)

@@ -18,12 +18,14 @@ from meshd.core import (
     LinkDown,
     Note,
     Persist,
+    ReadBlob,
     ReleaseBlob,
     RowsRead,
     SendFrame,
 )
 from meshd.daemon.delayed_acks import ACK_DELAY_NS, DELAYED_ACKS_MAX
 from meshd.daemon.driver import INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Driver
+from meshd.network.blobs.disk_effects import BATCH_READS_MAX
 from protocols.errors import MeshError
 from protocols.forward import Accepted, Packet
 from protocols.priority import Priority
@@ -59,6 +61,27 @@ async def test_a_full_inbox_holds_links_back_until_the_node_has_caught_up(
         nursery.start_soon(driver.run, ports_of(stub))
         await until(lambda: driver.handled >= 3 * capacity + 2)
         assert sent == 3 * capacity
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_window_of_pieces_enters_the_inbox_in_batches() -> None:
+    stub = Stub()
+    ports = ports_of(stub)
+    cid = ports.blobs.hold(b"a model")
+    driver = new_driver()
+    stub.gate.set()
+    reads = [ReadBlob(PacketId(f"{n}"), cid, 0, 1, NodeId("far"), SECOND) for n in range(100)]
+    push = ReadBlob(PacketId("push"), cid, 0, 99, NodeId("far"), SECOND, whole=True)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(driver.run, ports)
+        driver.set_paused(still=True)
+        driver._perform([*reads, push, ReleaseBlob(cid, evicts=True)])
+        await until(lambda: bool(driver.unhandled))
+        first = [each.packet for each in (*reads[:BATCH_READS_MAX], push)]
+        assert [event.packet for event in driver.unhandled] == first
+        assert ports.blobs.size(cid)
+        driver.set_paused(still=False)
+        await until(lambda: driver.handled > len(reads) + 1)
         nursery.cancel_scope.cancel()
 
 

@@ -52,6 +52,32 @@ DiskEffect: TypeAlias = (
 DISK_EFFECTS = get_args(DiskEffect)
 """The classes in `DiskEffect` as a tuple, for use with `isinstance`."""
 
+BATCH_READS_MAX = 32
+"""Maximum number of pieces that a daemon reads in one batch, which heartbeats wait behind."""
+
+
+def split_batch(effects: Sequence[DiskEffect]) -> tuple[list[DiskEffect], list[DiskEffect]]:
+    """Return the effects of the next batch, and those that remain.
+
+    Reads of pieces beyond `BATCH_READS_MAX` remain. The other effects overtake them in order, up to
+    the first one that could remove their blob.
+    """
+    batch: list[DiskEffect] = []
+    rest: list[DiskEffect] = []
+    unread: set[Cid] = set()
+    reads = 0
+    for index, effect in enumerate(effects):
+        if isinstance(effect, ReleaseBlob | CloseBlob) and effect.cid in unread:
+            return batch, [*rest, *effects[index:]]
+        if isinstance(effect, ReadBlob) and not effect.whole:
+            reads += 1
+            if reads > BATCH_READS_MAX:
+                rest.append(effect)
+                unread.add(effect.cid)
+                continue
+        batch.append(effect)
+    return batch, rest
+
 
 def perform_disk_effects(effects: Sequence[DiskEffect], store: BlobPort) -> list[Event]:
     """Execute blob effects on a store in order, and return the resulting events in that order."""

@@ -41,6 +41,7 @@ from tests.network.forwarding.forwarder_harness import (
     packet,
     to,
 )
+from tests.sim.lattice_worlds import best_path, mesh
 
 PIECE = bytes((128 << 10) - 270)
 """A payload of which eight, with their headers, make a mebibyte."""
@@ -169,3 +170,17 @@ def test_pings_and_heartbeats_pass_a_full_window(planned_bps, true_bps):
     world.run_for(round(8 * len(PIECE) * SECOND / true_bps) + 50 * MILLISECOND)
     assert world.recorder.sent[ping].arrived_at is not None
     assert set(world.host("n0").links) == links
+
+
+@pytest.mark.long
+def test_a_neighbour_in_a_lattice_learns_the_budget_of_each_start():
+    near, far = best_path()[1:3]
+    world = mesh([near, far], transfer_memory_mb=2048)
+    host = world.host(far)
+    budgets = world.node(near).router.directory.budgets
+    assert budgets[host.id].memory_mb == 2048
+    world.kill(far)
+    host.config = replace(host.config, transfer_memory_mb=64)
+    world.restart(far)
+    world.run_for(20 * SECOND)
+    assert budgets[host.id].memory_mb == 64
