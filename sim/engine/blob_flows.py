@@ -30,8 +30,8 @@ from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
-from sim.engine.flow_arcs import Arc, FlowArcs, Subflow
-from sim.engine.flow_rates import Resource, share_fairly
+from sim.engine.flow_arcs import Arc, FlowArcs, Resource, Subflow
+from sim.engine.flow_rates import share_fairly
 from sim.engine.host import Host
 from sim.engine.medium import Medium
 from sim.engine.memory_meter import MemoryMeter

@@ -145,6 +145,10 @@ class Arc:
         return self.link.channel.rate_at(now, self.side) / (8 * SECOND)
 
 
+Resource: TypeAlias = Arc | MemoryWindow
+"""An arc, whose capacity is in bytes per nanosecond, or a window, whose capacity is in bytes."""
+
+
 @dataclass(eq=False)
 class Subflow:
     """The part of a flow that takes one path."""
@@ -161,6 +165,11 @@ class Subflow:
     @cached_property
     def path(self) -> tuple[NodeId, ...]:
         return (self.arcs[0].sender.id, *(arc.receiver.id for arc in self.arcs))
+
+    @cached_property
+    def uses(self) -> list[tuple[Resource, int]]:
+        """The capacity that each unit of the rate takes from each arc and window."""
+        return [*((arc, 1) for arc in self.arcs), *self.windows]
 
     def free_at(self, now: Instant) -> Instant:
         """Return when the path has sent its frames. Steps before then would move almost nothing."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Iterable
-from typing import TypeAlias
+from dataclasses import dataclass
+from heapq import heappop, heapreplace
 
-from sim.engine.flow_arcs import Arc, MemoryWindow, Subflow
-
-Resource: TypeAlias = Arc | MemoryWindow
-"""An arc, whose capacity is in bytes per nanosecond, or a window, whose capacity is in bytes."""
+from sim.engine.flow_arcs import MemoryWindow, Resource, Subflow
 
 
 def share_fairly(
@@ -25,30 +23,40 @@ def share_fairly(
     """
     by_limit = deque(sorted(subflows, key=lambda subflow: subflow.limit))
     left = dict(capacities)
-    rising: dict[Subflow, list[tuple[Resource, int]]] = {}
-    users: defaultdict[Resource, list[Subflow]] = defaultdict(list)
-    weights: defaultdict[Resource, int] = defaultdict(int)
+    loads: dict[Resource, _Load] = {}
+    rising: dict[Subflow, list[tuple[_Load, int]]] = {}
     for subflow in by_limit:
-        for window, _ in subflow.windows:
-            left.setdefault(window, window.size_bytes)
-        rising[subflow] = [*((arc, 1) for arc in subflow.arcs), *subflow.windows]
-        for resource, weight in rising[subflow]:
-            users[resource].append(subflow)
-            weights[resource] += weight
-    levels = {resource: left[resource] / weight for resource, weight in weights.items()}
+        uses = rising[subflow] = []
+        for resource, weight in subflow.uses:
+            if (load := loads.get(resource)) is None:
+                size = resource.size_bytes if isinstance(resource, MemoryWindow) else 0
+                load = loads[resource] = _Load(left.get(resource, size), [])
+            load.users.append(subflow)
+            load.weight += weight
+            uses.append((load, weight))
+    # Levels only rise as subflows stop, so the heap is corrected lazily, at its top.
+    heap = sorted((load.left / load.weight, n, load) for n, load in enumerate(loads.values()))
     while rising:
-        tightest = min(levels, key=levels.__getitem__)
-        level = max(0.0, levels[tightest])
-        limited = []
-        while by_limit and by_limit[0].limit <= level:
-            limited.append(by_limit.popleft())
-        for subflow in filter(rising.__contains__, limited or users[tightest]):
-            subflow.rate = min(level, subflow.limit)
-            for resource, weight in rising.pop(subflow):
-                left[resource] -= subflow.rate * weight
-                weights[resource] -= weight
-                if weights[resource]:
-                    levels[resource] = left[resource] / weights[resource]
-                else:
-                    del levels[resource]
-    return left
+        level, order, tightest = heap[0]
+        if not tightest.weight:
+            heappop(heap)
+        elif (present := tightest.left / tightest.weight) > level:
+            heapreplace(heap, (present, order, tightest))
+        else:
+            stopping = [by_limit.popleft()] if by_limit[0].limit <= level else tightest.users
+            for subflow in filter(rising.__contains__, stopping):
+                rate = subflow.rate = max(0.0, min(level, subflow.limit))
+                for load, weight in rising.pop(subflow):
+                    load.left -= rate * weight
+                    load.weight -= weight
+    return left | {resource: load.left for resource, load in loads.items()}
+
+
+@dataclass(slots=True)
+class _Load:
+    """The free capacity of an arc or a window, and the subflows that use it."""
+
+    left: float
+    users: list[Subflow]
+    weight: int = 0
+    """The capacity that the users which still rise take together, for each unit of their rate."""
