@@ -9,6 +9,7 @@ import tracemalloc
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -23,6 +24,7 @@ from meshd.host.adapters.atomic_file import write_file
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.split_input import split_arrays, split_rows
 from meshd.host.workers.child import arrays
+from meshd.network.blobs.recall import read_listing
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 
@@ -102,6 +104,10 @@ def test_a_character_between_two_chunks_reaches_a_terminal_whole(capsys, monkeyp
 def test_an_endless_pipe_is_refused_at_its_limit():
     with failing("blob-too-large"), content_of(Path("/dev/zero"), 1_000):
         pass
+
+
+def test_a_daemon_does_not_read_a_large_output_as_a_listing():
+    assert read_listing(SimpleNamespace(size=lambda _: 1 << 30), CID) is None
 
 
 def test_arrays_are_checked_split_and_joined_in_blocks(tmp_path):

@@ -12,6 +12,7 @@ from meshd.core.ports import BlobUnreadable
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.holding import holding
+from meshd.network.blobs.recall import read_listing
 from meshd.network.files.outputs import OutputSet
 from meshd.node.output_survey import (
     JobEvidence,
@@ -66,7 +67,7 @@ async def survey_jobs(
 
     def read(cid: Cid) -> bytes | None:
         try:
-            return context.blobs.get(cid) if context.blobs.has(cid) else None
+            return read_listing(context.blobs, cid)
         except BlobUnreadable:
             return None
 

@@ -32,6 +32,12 @@ def recall_output(request: RecallOutput, store: BlobPort) -> ShardFinished:
         return ShardFinished(request.run, error.code, error.message, out_files=tuple(pinned))
 
 
+def read_listing(store: BlobPort, cid: Cid) -> bytes | None:
+    """Return a shard's output, unless it is missing or its size rules out a listing of files."""
+    size = store.size(cid) or 0
+    return store.read(cid, 0, size) if 0 < size <= OUTPUT_FILES_MAX * _LINE_BYTES else None
+
+
 def _unchanged(request: RecallOutput, store: BlobPort, pinned: list[Cid]) -> ShardFinished:
     recall = request.recall
     size, *archives = _pin((recall.output, *(recall.out_files or ())), store, pinned)
@@ -69,9 +75,7 @@ def _republished(request: RecallOutput, store: BlobPort, pinned: list[Cid]) -> S
 def _renamed_files(request: RecallOutput, store: BlobPort) -> tuple[OutputFile, ...]:
     """Read the earlier listing, and move its files into the folder of the new run."""
     recall = request.recall
-    size = store.size(recall.output) or 0
-    is_plausible = 0 < size <= OUTPUT_FILES_MAX * _LINE_BYTES
-    data = store.read(recall.output, 0, size) if is_plausible else None
+    data = read_listing(store, recall.output)
     missing = MeshError("blob-missing", f"blob {recall.output}")
     files = None if data is None else parse_listing(data)
     if files is None or len(files) > OUTPUT_FILES_MAX:
