@@ -12,7 +12,7 @@ from meshd.client.upload import Progress, prepare_blobs
 from meshd.host.adapters.atomic_file import unwritable_error, write_file
 from protocols.cid import check, cid_of
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.manifest import FilePart, parts_in
+from protocols.manifest import MANIFEST_BYTES_MAX, FilePart, parts_in
 
 
 class DownloadCalls:
@@ -110,7 +110,8 @@ class BlobDownload:
             read: If false, only fetch the data into the daemon's store and yield nothing.
         """
         with self._fetched(cid):
-            parts = parts_of(self._client, cid)
+            # Reading a blob's head makes the daemon verify all of it. A fetch has given its size.
+            parts = [] if self._done > MANIFEST_BYTES_MAX else parts_of(self._client, cid)
             if not parts:
                 yield from self._read(cid) if read else ()
                 return

@@ -29,7 +29,7 @@ from tests.bench.line import MESHD, line
 from tests.bench.measure import ROOT
 from tests.interop.kubo_daemon import running_kubo
 
-FILE_MB = 300
+FILE_MB = 200
 """Size of each file."""
 
 TURNS = 3

@@ -14,6 +14,7 @@ from meshd.client.published import list_files, publish_file
 from meshd.client.upload import upload_unhashed
 from meshd.host.jobfiles import content
 from meshd.host.jobfiles.content import BlobSet, Content
+from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
 from tests.cli.conftest import Homes
 
@@ -83,3 +84,13 @@ def test_an_upload_fails_if_the_daemon_loses_an_early_blob(client: Client) -> No
     file = client.home / "blobs" / first
     with pytest.raises(MeshError, match=f"lost {first}"):
         upload.upload(client, blobs, lambda *_: file.unlink(missing_ok=True))
+
+
+def test_a_large_fetched_blob_is_not_read_to_look_for_a_manifest(
+    mesh: Homes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = os.urandom(100_000)
+    Client(mesh["alice"]).put_blob(data)
+    monkeypatch.delattr(download, "parts_of")
+    fetch = download.BlobDownload(Client(mesh["bob"]), "alice")
+    assert b"".join(fetch.chunks(cid_of(data))) == data
