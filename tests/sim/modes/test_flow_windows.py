@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -81,9 +81,13 @@ def fetch_all(shape: Shape, mode: Mode, keys: dict[str, Any]) -> tuple[Duration,
 
 
 @pytest.mark.long
-@pytest.mark.extended
-@pytest.mark.parametrize("budget", BUDGETS)
-@pytest.mark.parametrize("name", SHAPES)
+@pytest.mark.parametrize(
+    ("name", "budget"),
+    [
+        pytest.param(*pair, marks=() if pair == ("fan-out", "default") else pytest.mark.extended)
+        for pair in product(SHAPES, BUDGETS)
+    ],
+)
 def test_flows_take_as_long_as_packets(name: str, budget: str) -> None:
     shape = SHAPES[name]
     keys = lasers(shape.links, *BUDGETS[budget])
