@@ -401,6 +401,7 @@ def _hardware_of(name: str, computer: Computer) -> Hardware:
         results_max_age=f"{results.age_ns / SECOND:f}s" if results.age_ns else UNSET,
         results_max_mb=results.size_bytes >> 20 or UNSET,
         labels=computer.labels,
+        transfer_memory_mb=computer.transfer_memory_mb,
     )
 
 
