@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.network.blobs.paths import BURST_NS, WINDOW_BASE, WINDOW_FIRST
+from meshd.network.blobs.paths import WINDOW_FIRST
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, Transfer
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -42,6 +42,8 @@ class HolderRoutes(NamedTuple):
     ns_a_byte: NDArray[np.float64]
     round_trip_ns: NDArray[np.int64] | Duration = 0
     """The time that each doubling of the request window takes."""
+    initial_pieces: NDArray[np.int64] | int = WINDOW_FIRST
+    """The request window with which a fetch begins."""
 
 
 class Move(NamedTuple):
@@ -145,8 +147,9 @@ class FetchSchedule:
         begins: list[NDArray[np.int64]] = []
         hauls = []
         for source, at in sources:
-            begin_ns, ns_a_byte, round_trip_ns = home if source == self.me else self.reach(source)
-            rounds = _round_trips(max(sizes.values()), ns_a_byte)
+            routes = home if source == self.me else self.reach(source)
+            begin_ns, ns_a_byte, round_trip_ns, initial_pieces = routes
+            rounds = _round_trips(max(sizes.values()), initial_pieces)
             ns_a_byte = np.where(ns_a_byte > 0, ns_a_byte, ASSUMED_NS_A_BYTE)
             ahead = np.where(
                 self.in_orbit, self._sending[source, True], self._sending[source, False]
@@ -192,13 +195,12 @@ class FetchSchedule:
                 self.holders[cid] = (*self.holders.get(cid, ()), (node, ready_at))
 
 
-def _round_trips(size_bytes: int, ns_a_byte: NDArray[np.float64]) -> NDArray[np.int64]:
-    """Return the round trips of a fetch after the first, for routes whose rate is known or 0.
+def _round_trips(size_bytes: int, initial_pieces: NDArray[np.int64] | int) -> NDArray[np.int64]:
+    """Return the round trips of a fetch after the first, given the initial window.
 
     One piece tells the size, and the initial window then doubles with each round trip.
     """
     pieces = max(0, size_bytes - 1) // CHUNK_BYTES_MAX
-    piece_ns = np.where(ns_a_byte > 0, ns_a_byte * CHUNK_BYTES_MAX, BURST_NS)
-    windows = np.ceil(pieces / np.clip(BURST_NS // piece_ns, WINDOW_FIRST, WINDOW_BASE))
+    windows = np.ceil(pieces / initial_pieces)
     bit_lengths: NDArray[np.int64] = np.frexp(windows)[1].astype(np.int64)
     return bit_lengths

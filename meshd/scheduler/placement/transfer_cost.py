@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import cache, partial
 
 import numpy as np
 
 from meshd.base.ageing import AgeLimit
+from meshd.network.blobs.paths import WINDOW_FIRST, initial_window_at
 from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
 from meshd.routing.route_rates import bottleneck_bps, measured_byte_ns
+from meshd.routing.router import Prediction
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
@@ -176,6 +179,7 @@ class TransferCosts:
         is_late = PLACEMENT.are_gaps(trips) | PLACEMENT.are_gaps(table.to_ns)
         begin_ns = np.where(is_late, np.maximum(trips, table.to_ns), table.to_ns + 2 * trips)
         ns_a_byte = np.zeros(len(trips))
+        windows = np.full(len(trips), WINDOW_FIRST, np.int64)
         groups = [np.flatnonzero(side & (trips > 0)) for side in (in_orbit, ~in_orbit)]
         if router.thin_links:
             groups = [np.array([row]) for group in groups for row in group]
@@ -183,8 +187,17 @@ class TransferCosts:
             if len(rows):
                 nearest = table.nodes[int(rows[trips[rows].argmin()])]
                 if route := router.predict(source, nearest, now):
-                    ns_a_byte[rows] = 8 * SECOND / bottleneck_bps(router, route)
-        return HolderRoutes(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
+                    ns_a_byte[rows], windows[rows] = self._pace(route)
+        return HolderRoutes(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips), windows)
+
+    def _pace(self, route: Prediction) -> tuple[float, int]:
+        """Return a route's time for one byte, or 0 if it is unknown, and its initial window."""
+        router = self.router
+        rate_bps = bottleneck_bps(router, route)
+        if rate_bps == math.inf:
+            return 0.0, WINDOW_FIRST
+        budget = min(map(router.directory.budget_of, route.path))
+        return 8 * SECOND / rate_bps, initial_window_at(rate_bps, 2 * route.travel_ns, budget)
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
         """Return the table with each candidate's outgoing link and its backlog and rate added."""

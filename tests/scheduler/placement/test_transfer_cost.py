@@ -14,6 +14,7 @@ from meshd.scheduler.placement.earliest_finish import from_beacons
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.forward import TransferHint
 from protocols.record import Presence
+from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import MILLISECOND, MINUTE, SECOND, Cid, NodeId
 
 T0 = 1_000 * SECOND
@@ -41,11 +42,11 @@ INPUT = Cid("input")
 """The CID of an input blob."""
 
 
-def transfer_costs() -> TransferCosts:
+def transfer_costs(light_ns: int = MILLISECOND) -> TransferCosts:
     """Return the transfer costs of node A in the line topology C - B - A - D."""
     pairs = ((0, 1), (1, 2), (0, 3))
     contacts = [(a, b, T0, T0 + 10 * MINUTE) for a, b in pairs]
-    plan = plan_from_contacts(["satellite"] * 4, contacts, MILLISECOND)
+    plan = plan_from_contacts(["satellite"] * 4, contacts, light_ns)
     router = PlanRouter(ME)
     router.handle(PlanLoaded(plan), T0)
     for node, site in zip((ME, LEFT, BEYOND, RIGHT), plan.names, strict=True):
@@ -85,6 +86,15 @@ def test_earlier_inputs_occupy_their_link_until_they_are_sent() -> None:
     assert place_shards(costs, 3) == [RIGHT] * 3
     table = costs.with_link_costs(table_of([Candidate(LEFT, 1, 0, 1.0, 1, 1)]), T0 + HAUL_NS)
     assert table.queue_ns.tolist() == [2 * HAUL_NS]
+
+
+def test_the_expected_initial_window_follows_the_smallest_budget_of_a_route() -> None:
+    costs = transfer_costs(30 * MILLISECOND)
+    costs.router.directory.budgets |= dict.fromkeys((ME, RIGHT, BEYOND), TransferBudget(2048))
+    for node in (LEFT, BEYOND, RIGHT):
+        table = table_of([Candidate(node, 1, 0, 1.0, 1, 1)])
+        routes = costs.fetch_schedule(table, [], {}, T0).reach(ME)
+        assert (routes.initial_pieces > DEFAULT_BUDGET.burst_pieces) == (node == RIGHT)
 
 
 def test_work_that_runs_here_needs_no_link() -> None:
