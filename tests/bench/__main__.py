@@ -14,7 +14,9 @@ from rich.console import Console
 
 from tests.bench import (
     beacon_loss,
+    broadcast,
     busy_gossip,
+    command_memory,
     counter,
     dashboard,
     emulator,
@@ -23,6 +25,7 @@ from tests.bench import (
     full,
     job_times,
     kernel,
+    laser_chains,
     learned_speeds,
     load,
     local_links,
@@ -46,6 +49,7 @@ from tests.bench import (
     sky,
     sockets,
     topology,
+    transfer_cost,
     transfers,
     votes,
     waits,
@@ -87,6 +91,10 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "full": full.show,
     "sockets": sockets.show,
     "transfers": transfers.show,
+    "lasers": laser_chains.show,
+    "broadcast": broadcast.show,
+    "transfer-cost": transfer_cost.show,
+    "command-memory": command_memory.show,
     "votes": votes.show,
     "outages": outages.show,
     "load": load.show,
@@ -126,6 +134,7 @@ SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
+    *("transfer-cost", "command-memory"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
