@@ -28,9 +28,9 @@ from tests.mutants.seed_kinds import FLEETS, MISSED_PASSES, WRONG_PASSES
 )
 def short_pass_taken_for_failure(original):
     def on_dial_failed(self, node, code, message, now):
-        self._is_due = lambda node, since, now: True
+        self._contacts.is_due = lambda node, since, now: True
         effects = original(self, node, code, message, now)
-        del self._is_due
+        del self._contacts.is_due
         return effects
 
     return on_dial_failed

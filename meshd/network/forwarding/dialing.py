@@ -75,6 +75,10 @@ class DialRoles:
     def we_dial(self, node: NodeId) -> bool:
         return self._me < node or node in self._taken
 
+    def is_waiting(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the wait for a peer's dial has begun and is not over."""
+        return self._waits.get(node, now) > now
+
     def take_over(self, node: NodeId, patience_ns: Duration, now: Instant) -> bool:
         """Take over dialling from a peer that has not dialled in time, and return whether it did
         so.

@@ -6,7 +6,7 @@ link stays open if it answers a heartbeat that was sent after the predicted end.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import protocols
 from meshd.core import Effect, SendFrame
@@ -35,10 +35,6 @@ class LinkContacts:
         """The end of the contact that each link served when it was last looked at."""
         self._probed_at: dict[LinkId, Instant] = {}
         """The time at which a heartbeat asked whether a link still works after its contact."""
-
-    def has_contact(self, link: LinkId) -> bool:
-        """Return whether a link served a contact when it was last looked at."""
-        return link in self._contact_ends
 
     def is_probed(self, link: LinkId) -> bool:
         """Return whether a link has yet to show that it outlasts its contact."""
@@ -109,6 +105,32 @@ class LinkContacts:
             return link.link not in self._contact_ends
         early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
         return early and self._planned(link.node, now + EDGE_NS)
+
+    def is_due(self, node: NodeId, since: Instant, now: Instant) -> bool:
+        """Return whether the lack of a planned link to a node is a failure.
+
+        It is if one contact has been open `since`, is not about to end, and is not a pass.
+        """
+        contact = self._router.contact(node, now)
+        if contact is None or contact.finish - now <= self._router.pace.stretch(EDGE_NS):
+            return False
+        return contact.begin <= since and not self._passes.is_pass(node, now)
+
+    def review_passes(
+        self, open_sites: Iterable[int], ready: Mapping[NodeId, Neighbour], now: Instant
+    ) -> list[Effect]:
+        """Tell `Passes` which open contacts lack a link, and which ready links lack a contact."""
+        sites = open_sites if self._router.own_contacts() else ()
+        missing = []
+        for node in map(self._router.directory.node_at, sites):
+            if node is not None and node not in ready and self._router.contact(node, now):
+                missing.append(node)
+        extra = {}
+        for node, link in ready.items():
+            is_extra = link.link not in self._contact_ends and not link.standing
+            if is_extra and (margin := self._passes.margin(node, now)) is not None:
+                extra[node] = margin
+        return self._passes.review(missing, extra, now)
 
     def _probe_due(self, link: Neighbour) -> Instant:
         return self._probed_at[link.link] + self._router.pace.stretch(EDGE_NS) + 2 * link.delay_ns

@@ -3,8 +3,8 @@
 Each end of a new link sends a `Hello`, and the link is ready once the peer has answered ours. The
 node's other state machines then receive `LinkReady`, and `LinkLost` when the link ends. After every
 event that can change which links are needed, `_review` reconciles the required links with the
-existing ones. The link of a pass is also required for a while before and after its contact, as
-`passes` explains.
+existing ones, or once for a burst of such events if there are many links. The link of a pass is
+also required for a while before and after its contact, as `passes` explains.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from meshd.core import (
 from meshd.core.deadlines import DeadlineReporter
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
+from meshd.network.bursts import ReviewThrottle
 from meshd.network.forwarding.callers import Callers
 from meshd.network.forwarding.clock_offsets import LinkClocks
 from meshd.network.forwarding.dialing import (
@@ -149,6 +150,7 @@ class Neighbours(DeadlineReporter):
         self._next_change: Instant | None = None
         self._admitted: set[NodeId] = set()
         """The nodes that have had a brief link despite an outage, in case they bring its end."""
+        self._throttle = ReviewThrottle()
         self._moved = True
         self._deadline: Instant | None = None
 
@@ -223,12 +225,12 @@ class Neighbours(DeadlineReporter):
             case LinkUp():
                 return self._on_link_up(event, now)
             case LinkDown(link=link, code=code):
-                return self._on_link_down(link, code, now) + self._review(now)
+                return self._on_link_down(link, code, now) + self._review_soon(now)
             case LinkFailed(node=node) if node in self.callers and node not in self._required:
                 self._record_failure(node, event.code, event.message, now)
                 return []  # the caller may be behind a firewall, so this is no sign of failure
             case LinkFailed(node=node, code=code):
-                return self._on_dial_failed(node, code, event.message, now) + self._review(now)
+                return self._on_dial_failed(node, code, event.message, now) + self._review_soon(now)
             case StandingLinkRequested():
                 return self._on_request(event, now)
             case TrustRevoked(node=node, code=code):
@@ -244,7 +246,7 @@ class Neighbours(DeadlineReporter):
                 self.callers.hurry()
             case StatementAccepted(author=node, body=Presence(addresses=addresses)):
                 rows_changed = self.callers.locate(node, addresses)
-                return self._review(now) + rows_changed
+                return self._review_soon(now) + rows_changed
             case OutagesChanged():
                 self._admitted.clear()
             case _:
@@ -298,6 +300,8 @@ class Neighbours(DeadlineReporter):
         return heartbeat if at is None else at if heartbeat is None else min(at, heartbeat)
 
     def _earliest_deadline(self) -> Instant | None:
+        if (due_at := self._throttle.due_at) is not None:
+            return min(due_at, self._next_change or due_at)  # Other timers wait for that review.
         links = self._links.values()
         outages = self._router.outages
         times = [*self._opening.values()]
@@ -474,9 +478,10 @@ class Neighbours(DeadlineReporter):
             effects += self._close(
                 link, "contact-ended" if self._contacts.is_probed(link) else "silent", now
             )
-        if silent or self._moved or (self._deadline is not None and self._deadline <= now):
+        is_due = self._deadline is not None and self._deadline <= now
+        if is_due or self._moved or self._throttle.is_due(now):
             self._moved = True
-            effects += self._review(now)
+            effects += self._review_soon(now)
         return effects
 
     def _on_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
@@ -601,23 +606,13 @@ class Neighbours(DeadlineReporter):
             self._ready[gone.node] = standby.link
             return [standby.ready_signal()]
         self._passes.on_link_lost(gone.node, now, was_unforeseen=gone.is_unforeseen)
-        expected = not gone.standing and not self._is_due(gone.node, contact_end, now)
+        expected = not gone.standing and not self._contacts.is_due(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
 
     def _record_failure(self, node: NodeId, code: str, message: str, now: Instant) -> None:
         is_wanted = node in self._wanted or node in self.callers
         if is_wanted and not any(link.node == node and link.ready for link in self._links.values()):
             self.failed.record(node, code, message, now)
-
-    def _is_due(self, node: NodeId, since: Instant, now: Instant) -> bool:
-        """Return whether the lack of a planned link to a node is a failure.
-
-        It is if one contact has been open `since`, is not about to end, and is not a pass.
-        """
-        contact = self._router.contact(node, now)
-        if contact is None or contact.finish - now <= self._router.pace.stretch(EDGE_NS):
-            return False
-        return contact.begin <= since and not self._passes.is_pass(node, now)
 
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
         pace = self._router.local_health.pace  # It may have fallen since the dial began.
@@ -635,7 +630,7 @@ class Neighbours(DeadlineReporter):
             return [note]  # the peer's own dial has succeeded in the meantime
         self._record_failure(node, code, message, now)
         # A dial that outlasts a short pass says nothing about the peer.
-        is_due = node in self._wanted or self._is_due(node, until - timeout_ns, now)
+        is_due = node in self._wanted or self._contacts.is_due(node, until - timeout_ns, now)
         return [note, LinkLost(None, node, purpose == "seed" or not is_due, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
@@ -709,12 +704,20 @@ class Neighbours(DeadlineReporter):
         elif node in self._optional:
             self._purposes[node] = "optional"
 
+    def _review_soon(self, now: Instant) -> list[Effect]:
+        """Review now, or later if this is a burst. The start or end of a contact never waits."""
+        is_edge = self._next_change is not None and self._next_change <= now
+        if not is_edge and self._throttle.defer(len(self._required), now):
+            return []
+        return self._review(now)
+
     def _review(self, now: Instant) -> list[Effect]:
         """Close links that have timed out or are no longer required, and dial those that are
         missing.
         """
         effects = self._close_late(now)
         self._reviewed_at = now
+        self._throttle.on_review(now)
         required = self._required = self._required_links(now)
         linked = {neighbour.node for neighbour in self._links.values()}
         self._backoff.retain(required)
@@ -723,13 +726,15 @@ class Neighbours(DeadlineReporter):
         for node, addresses in required.items():
             if node in linked or node in self._opening:
                 continue
+            if (self._backoff if self._we_dial(node) else self._roles).is_waiting(node, now):
+                continue
             light_ns = self._passes.light_allowance_ns(node, now)
             if not self._we_dial(node):
                 is_optional = node in self._optional
                 if is_optional or not self._roles.take_over(node, patience_ns + light_ns, now):
                     continue
                 effects.append(
-                    LinkLost(None, node, not self._is_due(node, now, now), "not-dialled")
+                    LinkLost(None, node, not self._contacts.is_due(node, now, now), "not-dialled")
                 )
             if not self._backoff.is_waiting(node, now):
                 timeout_ns = dial_timeout_ns(self._router.local_health.pace)
@@ -743,17 +748,8 @@ class Neighbours(DeadlineReporter):
 
     def _review_passes(self, now: Instant) -> list[Effect]:
         self._moved = True
-        sites = self._open_sites if self._router.own_contacts() else ()
-        missing = []
-        for node in map(self._router.directory.node_at, sites):
-            if node is not None and node not in self._ready and self._router.contact(node, now):
-                missing.append(node)
-        extra = {}
-        for node, link in self._ready.items():
-            is_extra = not self._contacts.has_contact(link) and not self._links[link].standing
-            if is_extra and (margin := self._passes.margin(node, now)) is not None:
-                extra[node] = margin
-        return self._passes.review(missing, extra, now)
+        ready = {node: self._links[link] for node, link in self._ready.items()}
+        return self._contacts.review_passes(self._open_sites, ready, now)
 
     def _close_late(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

@@ -37,6 +37,7 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
+from meshd.network.bursts import ReviewThrottle
 from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
 from meshd.routing.router import Router
@@ -153,6 +154,8 @@ class Membership:
         self._started_at: Instant = 0
         self._refute_at: Instant | None = None
         self._review_at: Instant | None = None
+        self._report_throttle = ReviewThrottle()
+        self._verdict_throttle = ReviewThrottle()
 
     def verdict(self, node: NodeId) -> Verdict | None:
         """Return "suspect", "gone" (declared dead) or "left" for a node, or None if it is
@@ -195,12 +198,10 @@ class Membership:
             case StatementAccepted(author=author, body=SuspicionReport() as report):
                 return self._on_report(author, report, event.issued_at, now)
             case LinkReady(node=node):
-                self._links[node] = None
-                self._missing.pop(node, None)
-                return [*self._publish_suspicions(now), *self._review(node, now)]
+                return self._on_link_ready(node, now)
             case LinkLost() | PassMissed():
                 self._on_silence(event, now)
-                return self._publish_suspicions(now)
+                return self._publish_soon(now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 is_revoked = isinstance(event, TrustRevoked)
                 return self._forget(node) + (self._dismiss_report(node, now) if is_revoked else [])
@@ -214,7 +215,8 @@ class Membership:
                     peers = self._router.directory.tagged(link.peer for link in standing)
                     suspect_at = now + self._router.pace.stretch(RETURN_NS)
                     self._expect(peers, suspect_at, restored=True)
-                return self._review_suspects(now)
+                is_deferred = self._verdict_throttle.defer(len(self._suspects()), now)
+                return [] if is_deferred else self._review_suspects(now)
             case PlanLoaded() | RosterLoaded() | OutagesChanged():
                 self._follow_sky(now)
                 return self._review_suspects(now) + self._review_outages(event, now)
@@ -226,6 +228,11 @@ class Membership:
                 return []
 
     def next_deadline(self) -> Instant | None:
+        report_at = self._report_throttle.due_at or self._next_suspicion_at()
+        times = (report_at, self._refute_at, self._review_at, self._verdict_throttle.due_at)
+        return min([at for at in times if at is not None], default=None)
+
+    def _next_suspicion_at(self) -> Instant | None:
         times = [
             missing.suspect_at
             for node, missing in self._missing.items()
@@ -233,14 +240,14 @@ class Membership:
             and node in self._router.directory.members
             and self._verdicts.get(node) != "left"
         ]
-        times += [at for at in (self._refute_at, self._review_at) if at is not None]
         return min(times, default=None)
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects = self._publish_suspicions(now)
+        effects = self._publish_soon(now)
         if self._refute_at is not None and self._refute_at <= now:
             effects += self._refute(now)
-        if self._review_at is not None and self._review_at <= now:
+        is_due = self._review_at is not None and self._review_at <= now
+        if is_due or self._verdict_throttle.is_due(now):
             effects += self._review_suspects(now)
         return effects
 
@@ -261,6 +268,14 @@ class Membership:
         return [effect for node in others for effect in self._review(node, now)]
 
     # --- suspicions of this node ------------------------------------------------------------------
+
+    def _on_link_ready(self, node: NodeId, now: Instant) -> list[Effect]:
+        self._links[node] = None
+        self._missing.pop(node, None)
+        effects = self._publish_soon(now)
+        if tag_of(node) in self._own_suspicions:
+            return effects  # The node is reviewed when the deferred report withdraws the suspicion.
+        return effects + self._review(node, now)
 
     def _on_silence(self, lost: LinkLost | PassMissed, now: Instant) -> None:
         """Mark a neighbour as missing, unless its link was expected to end or closed on purpose."""
@@ -299,8 +314,14 @@ class Membership:
             if node not in self._links and node != self._me and len(self._missing) < SUSPICIONS_MAX:
                 self._missing.setdefault(node, MissingNeighbour(suspect_at, restored))
 
+    def _publish_soon(self, now: Instant) -> list[Effect]:
+        """Publish this node's suspicions now, or later if many of them change in a burst."""
+        entries = max(len(self._missing), len(self._own_suspicions))
+        return [] if self._report_throttle.defer(entries, now) else self._publish_suspicions(now)
+
     def _publish_suspicions(self, now: Instant) -> list[Effect]:
         """Recompute which neighbours this node suspects, and publish the set if it has changed."""
+        self._report_throttle.on_review(now)
         self._drop_excused(now)
         self._postpone_for_switch(now)
         away = self._postpone_for_outages(now)
@@ -384,7 +405,7 @@ class Membership:
             else:
                 missing.suspect_at = now + SUSPICION_BACKOFF.delay_ns(missing.refutations)
                 missing.refutations += 1
-        return [*self._publish_suspicions(now), *self._review(node, now)]
+        return [*self._publish_soon(now), *self._review(node, now)]
 
     def _on_report(
         self, author: NodeId, report: SuspicionReport, issued_at: Instant, now: Instant
@@ -392,7 +413,7 @@ class Membership:
         if author == self._me and report != report_of(self._own_suspicions):
             return self._on_old_report(report, now)
         tags = self._suspicions.update(author, report, issued_at)
-        effects = self._publish_suspicions(now)
+        effects = self._publish_suspicions(now) if author == self._me else self._publish_soon(now)
         if tag_of(self._me) in tags:
             effects += self._refute(now)
         for node in self._router.directory.tagged(tags):
@@ -433,18 +454,21 @@ class Membership:
 
     # --- verdicts ---------------------------------------------------------------------------------
 
+    def _suspects(self) -> list[NodeId]:
+        return [node for node, verdict in self._verdicts.items() if verdict == "suspect"]
+
     def _review_suspects(self, now: Instant) -> list[Effect]:
         """Recompute the verdict on every suspect, and schedule another review if any suspects
         remain.
         """
         self._review_at = None
-        suspects = [node for node, verdict in self._verdicts.items() if verdict == "suspect"]
-        effects = [effect for node in suspects for effect in self._review(node, now)]
+        self._verdict_throttle.on_review(now)
+        effects = [effect for node in self._suspects() for effect in self._review(node, now)]
         self._schedule_review(now)
         return effects
 
     def _schedule_review(self, now: Instant) -> None:
-        suspects = {node for node, verdict in self._verdicts.items() if verdict == "suspect"}
+        suspects = self._suspects()
         times = (
             self._spared.get(node)
             or now + (AWAITED_REVIEW_NS if node in self._awaited else REVIEW_NS)
