@@ -414,7 +414,7 @@ def _samples(
     """Return 1 for each of `count + 1` instants at which a site is in a region, and 0 otherwise."""
     instants = first + step_ns * np.arange(count + 1, dtype=np.int64)
     positions = lattice.positions(np.full(instants.size, site), instants)
-    return (region_margin(region, positions, instants) >= 0).tobytes()
+    return (region_margin(region, positions, instants, limit_km=1.0) >= 0).tobytes()
 
 
 @lru_cache(64)

@@ -228,21 +228,30 @@ class ExperimentMesh(MeshObserver):
                 entry["nodes"] = nodes
         await self.do(entry, **keys)
 
-    def satellites_over(self, region: str, radius_km: float = RADIUS_KM) -> tuple[str, ...]:
+    def satellites_over(
+        self, region: str, radius_km: float = RADIUS_KM, among: Iterable[str] | None = None
+    ) -> tuple[str, ...]:
         """Return the names of the satellites that are over a region now, whether up or down.
 
         Args:
             region: A continent, ocean, country or city, coordinates, `sunlit` or a GeoJSON file.
             radius_km: The distance from the point or the outline that still counts as inside.
+            among: The names of the only satellites to test, which is faster in a large fleet.
 
         Raises:
-            ScenarioError: If the region is unknown or invalid, or the mesh has no orbits.
+            ScenarioError: If the region or a name is unknown or invalid, or the mesh has no orbits.
         """
         scenario = self._runner.scenario
         topology = self._runner.setting
         with at_key(""):
             return satellites_over(
-                scenario, topology, str(region), radius_km, self.now, self._runner.warn_at_line
+                scenario,
+                topology,
+                str(region),
+                radius_km,
+                self.now,
+                self._runner.warn_at_line,
+                among,
             )
 
     async def start(self, /, *nodes: str, **keys: Any) -> None:

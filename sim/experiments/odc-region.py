@@ -55,7 +55,7 @@ async def experiment(mesh: ExperimentMesh) -> None:
         await mesh.run_for(1)
         job = await mesh.job(name)
         busy = [run.node for run in await mesh.shard_runs() if run.ended_at is None]
-        outside |= set(busy).difference(mesh.satellites_over(REGION, radius_km))
+        outside |= set(busy).difference(mesh.satellites_over(REGION, radius_km, among=busy))
         running.append((mesh.now_s, len(busy)))
         delivered.append((mesh.now_s, job.delivered))
 

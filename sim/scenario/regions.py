@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
+import numpy as np
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -27,6 +28,7 @@ def satellites_over(
     radius_km: float,
     at: Instant,
     warn: Callable[[str], None],
+    among: Iterable[str] | None = None,
 ) -> tuple[str, ...]:
     """Return the satellites of a mesh that are in a region at an instant, whether up or down.
 
@@ -34,11 +36,12 @@ def satellites_over(
         place: The name of a region, coordinates, or the path of a GeoJSON file.
         radius_km: The distance from the point or the outline that still counts as inside.
         warn: Receives the warnings about a GeoJSON file that the scenario does not contain.
+        among: The names of the only sites to test, or None for all.
 
     Raises:
-        MeshError: If the region is unknown or invalid, or the mesh has no orbits.
+        MeshError: If the region is unknown or invalid, a name is unknown, or there are no orbits.
     """
-    from meshd.queries.region_capacity import positions_of  # Most runs do not need this import.
+    from meshd.queries.region_capacity import FleetPositions, positions_of  # Few runs need this.
 
     sky = topology.sky_at(at)
     if sky is None:
@@ -47,7 +50,13 @@ def satellites_over(
             "bad-region", f"`members` have no orbits, so none is over {place}: {advice}"
         )
     region = _region(scenario, topology.folder, place, radius_km, warn)
-    sites = positions_of(sky, at).inside(region)
+    fleet = positions_of(sky, at)
+    if among is None:
+        sites = fleet.inside(region)
+    else:
+        chosen = np.array(sorted(set(map(sky.index_of, among))), np.int64)
+        chosen = chosen[chosen < sky.n_satellites]
+        sites = chosen[FleetPositions(fleet.positions[chosen], at).inside(region)]
     running = frozenset(topology.names)
     names = (sky.names[site] for site in sites.tolist())
     return tuple(name for name in names if topology.is_lazy or name in running)

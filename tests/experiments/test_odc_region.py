@@ -21,7 +21,7 @@ def test_a_few_shards_run_over_the_continent_in_one_wave() -> None:
 
 @pytest.mark.extended
 def test_a_run_outside_the_region_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ExperimentMesh, "satellites_over", lambda *_: ())
+    monkeypatch.setattr(ExperimentMesh, "satellites_over", lambda *_, **__: ())
     assert unmet_with("odc-region", SMALL) == ("satellites_outside: 3, not 0",)
 
 

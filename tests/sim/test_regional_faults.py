@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from meshd.orbits.sky import Sky
+from meshd.orbits.sky.walker import WALKER_EPOCH
 from protocols.types import SECOND, Instant
 from sim.emulator.routes_faults import faults_over_time
 from sim.experiment import open_scenario
@@ -17,6 +18,7 @@ from sim.scenario.actions import Announce, Kill, MapCalls, Outage, Restart, Rest
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, scenario_from_mapping, to_toml
 from sim.scenario.overrides import with_overrides
+from sim.scenario.regions import satellites_over
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
@@ -178,3 +180,13 @@ def test_a_script_selects_what_a_timeline_does(tmp_path: Path, driver: Any, keys
     assert scripted.happened == run(tmp_path, "pass", driver, timeline=timeline, **keys).happened
     kill, _, restart = scripted.happened
     assert kill.nodes == restart.nodes and len(kill.nodes) == scripted.measured["hit"] > 0
+
+
+@pytest.mark.parametrize("place", ["asia", "London"])
+def test_named_satellites_are_over_a_region_as_in_the_whole_fleet(place: str) -> None:
+    scenario = scenario_with()
+    topology = build_topology(scenario, Path())
+    question = (scenario, topology, place, 3_000.0, WALKER_EPOCH, pytest.fail)
+    inside = satellites_over(*question)
+    assert satellites_over(*question, among=set(topology.names) - {inside[0]}) == inside[1:]
+    assert satellites_over(*question, among=[]) == ()

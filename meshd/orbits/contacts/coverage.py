@@ -175,24 +175,29 @@ def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
     return np.stack([c * x - s * y, s * x + c * y, z], axis=-1)
 
 
-def region_margin(region: RegionSpec, positions: FloatArray, instants: IntArray) -> FloatArray:
+def region_margin(
+    region: RegionSpec,
+    positions: FloatArray,
+    instants: IntArray,
+    limit_km: float = OUTLINE_MARGIN_KM,
+) -> FloatArray:
     """Return how far inside a region each inertial position, of shape (..., 3), lies.
 
     The result is positive inside the region, 0 on its boundary and negative outside. For a circle
     it is the cosine of the angle to the centre minus the cosine of the angular radius. For an area
-    it is a distance in km.
+    it is a distance in km. That of an outline is clipped to `limit_km`, and a low limit is faster.
     """
     if region.area and region.area.sunlit:
         return sunlight_margin_km(positions, sun_direction(instants))
     if region.area:
-        return _outline_margin(region.area.outline, region.radius_km, positions, instants)
+        return _outline_margin(region.area.outline, region.radius_km, positions, instants, limit_km)
     least = math.cos(min(math.pi, region.radius_km / EARTH_MEAN_RADIUS_KM))
     away = np.linalg.norm(positions, axis=-1)
     return np.asarray(np.sum(positions * region_centre(region, instants), axis=-1) / away - least)
 
 
 def _outline_margin(
-    outline: str, radius_km: float, positions: FloatArray, instants: IntArray
+    outline: str, radius_km: float, positions: FloatArray, instants: IntArray, limit_km: float
 ) -> FloatArray:
     """Return the margin of an outline in km, or NaN for a satellite whose position is unknown."""
     longitude, latitude = ground_points_deg(positions, instants)
@@ -202,7 +207,7 @@ def _outline_margin(
     except InputError:  # Only a faulty peer sends such a job, and no node qualifies for it.
         return margins
     known = np.isfinite(latitude)
-    margins[known] = area.margin_km(longitude[known], latitude[known], OUTLINE_MARGIN_KM)
+    margins[known] = area.margin_km(longitude[known], latitude[known], limit_km)
     return margins
 
 

@@ -115,6 +115,9 @@ class BufferedOutline:
         margins = np.empty(inside.size)
         for rows, sign in ((inside, 1), (~inside, -1)):
             angle = max(0.0, limit_km - sign * self.radius_km) / EARTH_MEAN_RADIUS_KM
+            if not (angle and rows.any()):  # No distance to the border can change the result.
+                margins[rows] = sign * limit_km
+                continue
             bound = 2 * math.sin(angle / 2) if angle < math.pi else math.inf
             chords, _ = self.border.query(directions[rows], distance_upper_bound=bound)
             away_km = 2 * EARTH_MEAN_RADIUS_KM * np.arcsin(np.minimum(chords / 2, 1.0))
