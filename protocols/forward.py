@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import IntEnum
+from functools import lru_cache
 from hmac import compare_digest
 from typing import Annotated, TypeAlias
 
@@ -211,6 +212,7 @@ def site_address(site: int) -> NodeId:
     return NodeId(f"@{site}")
 
 
+@lru_cache(16_384)  # A relay parses several addresses for each packet.
 def addressed_site(address: NodeId) -> int | None:
     """Return the site number in a site address, or None for a node id or any other text."""
     found = _SITE_ADDRESS.fullmatch(address)

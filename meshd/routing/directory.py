@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
+from typing import NamedTuple
 
 from meshd.core import LinkLost, LinkReady
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
@@ -163,6 +164,17 @@ class Directory:
         return "has left" if node in self.left else "is gone"
 
 
+class Occupants(NamedTuple):
+    """A snapshot of the members that occupy sites of a lattice."""
+
+    nodes: Mapping[int, NodeId]
+    """The node at each occupied site."""
+    sites: Mapping[NodeId, int]
+    """The site of each of those nodes."""
+    stations: tuple[NodeId, ...]
+    """The nodes that are at ground stations."""
+
+
 class LatticeDirectory(Directory):
     """A directory that also knows the sites of some far nodes, and takes site addresses for ids.
 
@@ -177,13 +189,26 @@ class LatticeDirectory(Directory):
         self.claimed: dict[int, str] = {}
         """The name of each site that some member claims."""
         self.node_sites = NodeSites(len(geometry.names))
+        self._occupants: Occupants | None = None
+
+    def occupants(self) -> Occupants:
+        """Return the members that occupy sites. Later changes do not alter the result."""
+        if self._occupants is None:
+            nodes = {site: node for site in self.claimed if (node := self.node_at(site))}
+            sites = {node: site for site, node in nodes.items()}
+            is_satellite = self.geometry.is_satellite
+            stations = tuple(node for site, node in nodes.items() if not is_satellite(site))
+            self._occupants = Occupants(nodes, sites, stations)
+        return self._occupants
 
     def load_roster(self, roster: Roster) -> None:
+        self._occupants = None
         super().load_roster(roster)
         for member in roster.members.values():
             self._note_site(member)
 
     def update(self, member: Member) -> bool:
+        self._occupants = None
         self._note_site(member)
         return super().update(member)
 
@@ -196,6 +221,7 @@ class LatticeDirectory(Directory):
     def remove(self, node: NodeId) -> None:
         site = self.site(node)
         super().remove(node)
+        self._occupants = None
         self.tags.remove(node)
         if site is not None and self.node_at(site) is None:
             self.claimed.pop(site, None)

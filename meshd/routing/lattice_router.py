@@ -40,14 +40,12 @@ from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.directory import LatticeDirectory
 from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.known_links import KnownLinks
 from meshd.routing.neighbourhood import (
     KnownDelays,
-    Links,
-    Tree,
+    LazyTree,
+    estimated_delay_ns,
     estimated_delays_ns,
-    path_in,
-    planned_links,
-    shortest_paths,
 )
 from meshd.routing.own_contacts import OwnContacts
 from meshd.routing.path_cache import KnownPath, PathCache, without_loops
@@ -113,10 +111,8 @@ class SourceKeys(NamedTuple):
 class _Snapshot(NamedTuple):
     """The neighbourhood during one tick, and what has been computed from it so far."""
 
-    tick: Instant
-    links: Links
-    stations: frozenset[NodeId]
-    trees: dict[tuple[NodeId, DeadLinks, frozenset[NodeId]], Tree]
+    links: KnownLinks
+    trees: dict[tuple[NodeId, DeadLinks, frozenset[NodeId]], LazyTree]
     delays: dict[NodeId, Delays]
 
 
@@ -304,7 +300,7 @@ class LatticeRouter(Router):
         return known[1]
 
     def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
-        return sorted(self._snapshot_at(now).links.get(node, ()))
+        return sorted(self._snapshot_at(now).links.leaving(node))
 
     def check_neighbour(self, plan_ids: tuple[str, str]) -> None:
         if plan_ids != self.plan_ids:
@@ -510,38 +506,34 @@ class LatticeRouter(Router):
         tick = at - at % TREE_TICK_NS
         if (known := self._snapshots.get(tick)) is not None:
             return known
-        directory = self.directory
-        nodes = {site: node for site in directory.claimed if (node := directory.node_at(site))}
-        links = planned_links(self.lattice, nodes, tick)
-        for a, b in self._down_links():
-            links.get(a, {}).pop(b, None)
-            links.get(b, {}).pop(a, None)
-        for node, state in self._link_states.reported.items():
-            links[node] = dict(self.directory.tags.ends(state.standing)) | links.get(node, {})
-        own = {peer: ns for peer, ns in links.get(self._me, {}).items() if peer in self._ready}
-        standing = self._link_states.standing.items()
-        links[self._me] = {peer: link.delay_ns for peer, link in standing} | own
-        gone = frozenset(self._gone())
-        if gone:
-            links = {
-                node: {peer: ns for peer, ns in peers.items() if peer not in gone}
-                for node, peers in links.items()
-            }
-        stations = frozenset(n for site, n in nodes.items() if self.lattice.is_station(site))
+        ends = self.directory.tags.ends
+        reported = self._link_states.reported.items()
+        links = KnownLinks(
+            self.lattice,
+            tick,
+            self.directory.occupants(),
+            down=frozenset(self._down_links()),
+            standing={node: dict(ends(each.standing)) for node, each in reported if each.standing},
+            gone=frozenset(self._gone()),
+            me=self._me,
+            ready=frozenset(self._ready),
+            own_standing={peer: link.delay_ns for peer, link in self._link_states.standing.items()},
+        )
         if len(self._snapshots) >= SNAPSHOTS_MAX:
             del self._snapshots[next(iter(self._snapshots))]
-        snapshot = self._snapshots[tick] = _Snapshot(tick, links, stations, {}, {})
+        snapshot = self._snapshots[tick] = _Snapshot(links, {}, {})
         return snapshot
 
     def _tree(
         self, root: NodeId, at: Instant, dead: DeadLinks = (), *, through_drained: bool = False
-    ) -> Tree:
+    ) -> LazyTree:
         snapshot = self._snapshot_at(at)
         drained = frozenset() if through_drained else self.drained
         tree = snapshot.trees.get((root, dead, drained))
         if tree is None:
             avoided = {(self.node_of(a), self.node_of(b)) for a, b in dead}
-            tree = shortest_paths(snapshot.links, root, snapshot.stations | drained, avoided)
+            leaves = drained.union(snapshot.links.occupants.stations)
+            tree = LazyTree(snapshot.links, root, leaves, avoided)
             if len(snapshot.trees) < TREES_MAX:
                 snapshot.trees[root, dead, drained] = tree
         return tree
@@ -559,7 +551,7 @@ class LatticeRouter(Router):
         node = self.node_of(target)
         if node not in self.directory.members and node not in self._ready and node != self._me:
             return []
-        return path_in(self._tree(source, at, dead, through_drained=through_drained), node)
+        return self._tree(source, at, dead, through_drained=through_drained).path_to(node)
 
     # --- routes ---------------------------------------------------------------------------------
 
@@ -624,7 +616,7 @@ class LatticeRouter(Router):
         b = self.directory.site(destination)
         if a is None or b is None or any(map(self.directory.is_gone, (source, destination))):
             return None
-        return int(estimated_delays_ns(self.lattice, a, [b], at - at % TREE_TICK_NS)[0])
+        return estimated_delay_ns(self.lattice, a, b, at - at % TREE_TICK_NS)
 
     def is_reachable(
         self, node: NodeId, now: Instant, tolerance: Tolerance, *, through_drained: bool = False
@@ -636,17 +628,13 @@ class LatticeRouter(Router):
         """
         tree = self._tree(self._me, now, through_drained=through_drained)
         links = self._snapshot_at(now).links
-        trusted = links.keys() - self.directory.suspects
-        if node in tree or any(node in links[peer] for peer in trusted):
+        suspects = self.directory.suspects
+        if any(peer not in suspects for peer in links.senders_to(node)) or node in tree:
             return True
-        if self._is_near_accused(node, tree):
-            return False
+        reporters = (a for a, b in links.down if b == node and a in tree)
+        if any(tree[reporter].hops + 2 <= NEIGHBOURHOOD_HOPS for reporter in reporters):
+            return False  # The node is so near that all of its peers are known.
         return self.directory.site(node) is not None
-
-    def _is_near_accused(self, node: NodeId, tree: Tree) -> bool:
-        """Return whether a link to a node is reported down so near that all its peers are known."""
-        reporters = (a for a, b in self._down_links() if b == node and a in tree)
-        return any(tree[reporter].hops + 2 <= NEIGHBOURHOOD_HOPS for reporter in reporters)
 
     def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
         path = self._near_path(self._me, node, now, ()) or self._known_path(self._me, node, now)
@@ -658,7 +646,7 @@ class LatticeRouter(Router):
         snapshot = self._snapshot_at(now)
         delays = snapshot.delays.get(node)
         if delays is None:
-            delays = self._delays(node, snapshot.tick)
+            delays = self._delays(node, snapshot.links.at)
             if len(snapshot.delays) < TREES_MAX:
                 snapshot.delays[node] = delays
         return delays
@@ -676,7 +664,7 @@ class LatticeRouter(Router):
     def _delays(self, root: NodeId, at: Instant) -> Delays:
         """Return the delays to all members: exact in the neighbourhood, and estimated beyond."""
         tick = at - at % TREE_TICK_NS
-        delays = {node: reached.delay_ns for node, reached in self._tree(root, tick).items()}
+        delays = self._tree(root, tick).delays()
         others = self.directory.members.keys() - delays.keys() - set(self._gone())
         site_of = self.directory.site
         far = {node: site for node in sorted(others) if (site := site_of(node)) is not None}

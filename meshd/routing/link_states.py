@@ -46,8 +46,8 @@ class LinkStates:
     def own(self) -> LinkState:
         """The link state of this node."""
         standing = tuple(self.standing[node] for node in sorted(self.standing))
-        down = tuple(tag_of(node) for node in sorted(self.down))
-        return LinkState(standing[:STANDING_MAX], down[:STANDING_MAX])
+        down = tuple(tag_of(node) for node in sorted(self.down)[:STANDING_MAX])
+        return LinkState(standing[:STANDING_MAX], down)
 
     def by_node(self) -> dict[NodeId, LinkState]:
         """Return the link state of every node that has one, including this node."""

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Mapping, Set
-from typing import Any, NamedTuple, TypeAlias
+from functools import lru_cache
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
+from meshd.routing.known_links import KnownLinks
 from meshd.routing.node_index import NodeIndex
 from meshd.routing.route_cache import Delays
 from protocols.types import Duration, Instant, NodeId
@@ -29,8 +31,8 @@ STRETCH = 1.2
 DETOUR_KM = 1_500.0
 """The length added to every estimated path, because even close sites are several hops apart."""
 
-Links: TypeAlias = dict[NodeId, dict[NodeId, Duration]]
-"""The delay of each usable link, by the node that sends and then by the node that receives."""
+ESTIMATES_MAX = 4_096
+"""Number of estimated delays between two sites that are cached."""
 
 
 class Reached(NamedTuple):
@@ -41,61 +43,68 @@ class Reached(NamedTuple):
     previous: NodeId | None
 
 
-Tree: TypeAlias = dict[NodeId, Reached]
-"""The shortest paths from one root to every node that it reaches, including itself."""
+class LazyTree:
+    """The shortest paths from one root, by Dijkstra's algorithm.
 
-
-def planned_links(lattice: Lattice, nodes: Mapping[int, NodeId], at: Instant) -> Links:
-    """Return the links that the lattice has at an instant between the nodes at some sites."""
-    sites = np.array(sorted(nodes), np.int64)
-    satellites = sites[sites < lattice.n_satellites]
-    peers = lattice.laser_peers(satellites, at)
-    pairs = [np.stack([satellites.repeat(peers.shape[1]), peers.reshape(-1)])]
-    for station in sites[satellites.size :].tolist():
-        above = lattice.access_satellites(station, at)
-        pairs.append(np.stack([np.full(above.size, station), above]))
-    ends = np.concatenate(pairs, axis=1)
-    ends = ends[:, np.isin(ends[1], sites)]
-    places = lattice.positions(sites, at)[np.searchsorted(sites, ends)]
-    delays = light_times_ns(np.linalg.norm(places[0] - places[1], axis=1))
-    links: Links = {node: {} for node in nodes.values()}
-    for a, b, delay_ns in zip(*ends.tolist(), delays.tolist(), strict=True):
-        links[nodes[a]][nodes[b]] = links[nodes[b]][nodes[a]] = delay_ns
-    return links
-
-
-def shortest_paths(
-    links: Links, root: NodeId, stations: Set[NodeId], dead: Set[tuple[NodeId, NodeId]]
-) -> Tree:
-    """Return the shortest paths from `root`, by Dijkstra's algorithm.
+    The search stops at the node that is asked for, and resumes for the next question. No answer
+    depends on the questions before it.
 
     Args:
-        stations: The nodes at which a path may end but which it may not cross.
+        leaves: The nodes at which a path may end but which it may not cross.
         dead: The links not to use, each in either direction.
     """
-    tree: Tree = {}
-    queue: list[tuple[Duration, int, NodeId, NodeId | None]] = [(0, 0, root, None)]
-    while queue:
-        delay_ns, hops, node, previous = heapq.heappop(queue)
-        if node in tree:
-            continue
-        tree[node] = Reached(delay_ns, hops, previous)
-        if node in stations and node != root:
-            continue
-        for peer, link_ns in links.get(node, {}).items():
-            if peer not in tree and (node, peer) not in dead and (peer, node) not in dead:
-                heapq.heappush(queue, (delay_ns + link_ns, hops + 1, peer, node))
-    return tree
+
+    def __init__(
+        self, links: KnownLinks, root: NodeId, leaves: Set[NodeId], dead: Set[tuple[NodeId, NodeId]]
+    ) -> None:
+        self._links = links
+        self._leaves = leaves - {root}
+        self._dead = {*dead, *((b, a) for a, b in dead)}
+        self._settled: dict[NodeId, Reached] = {}
+        self._queue: list[tuple[Duration, int, NodeId, NodeId | None]] = [(0, 0, root, None)]
+
+    def __contains__(self, node: NodeId) -> bool:
+        self._search(node)
+        return node in self._settled
+
+    def __getitem__(self, node: NodeId) -> Reached:
+        self._search(node)
+        return self._settled[node]
+
+    def path_to(self, node: NodeId) -> list[NodeId]:
+        """Return the nodes from the root to `node`, or [] if it is not reached."""
+        path: list[NodeId] = []
+        step = node if node in self else None
+        while step is not None:
+            path.append(step)
+            step = self._settled[step].previous
+        return path[::-1]
+
+    def delays(self) -> dict[NodeId, Duration]:
+        """Return the delay to every node that the root reaches, the nearest first."""
+        self._search(None)
+        return {node: reached.delay_ns for node, reached in self._settled.items()}
+
+    def _search(self, target: NodeId | None) -> None:
+        """Settle nodes until `target` is among them, or until none is left."""
+        settled = self._settled
+        queue = self._queue
+        while queue and target not in settled:
+            delay_ns, hops, node, previous = heapq.heappop(queue)
+            if node in settled:
+                continue
+            settled[node] = Reached(delay_ns, hops, previous)
+            if node in self._leaves:
+                continue
+            for peer, link_ns in self._links.leaving(node).items():
+                if peer not in settled and (node, peer) not in self._dead:
+                    heapq.heappush(queue, (delay_ns + link_ns, hops + 1, peer, node))
 
 
-def path_in(tree: Tree, node: NodeId) -> list[NodeId]:
-    """Return the nodes from the root of a tree to `node`, or [] if it is not reached."""
-    path: list[NodeId] = []
-    step = node if node in tree else None
-    while step is not None:
-        path.append(step)
-        step = tree[step].previous
-    return path[::-1]
+@lru_cache(ESTIMATES_MAX)
+def estimated_delay_ns(lattice: Lattice, source: int, target: int, at: Instant) -> Duration:
+    """Estimate the one-way delay from one site to another, without searching for a path."""
+    return int(estimated_delays_ns(lattice, source, [target], at)[0])
 
 
 def estimated_delays_ns(lattice: Lattice, source: int, targets: list[int], at: Instant) -> IntArray:

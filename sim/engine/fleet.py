@@ -12,7 +12,6 @@ from numpy.typing import ArrayLike
 
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.orbits.lattice import Lattice
-from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.orbits.lattice.search import LOOKAHEAD_NS
 from meshd.orbits.sky.stations import GroundStation, ecef_km, to_inertial
 from protocols.types import SECOND, Duration, Instant
@@ -122,7 +121,7 @@ class _LightTime:
 
     def __init__(self, lattice: Lattice, a: int, b: int) -> None:
         self._lattice = lattice
-        self._ends = (a, a, b, b)
+        self._ends = (a, b)
         self._second: Instant | None = None
         self._before_ns = self._after_ns = 0
 
@@ -130,9 +129,7 @@ class _LightTime:
         past_ns = at % SECOND
         second = at - past_ns
         if second != self._second:
-            instants = np.array((second, second + SECOND) * 2, np.int64)
-            places = self._lattice.positions(self._ends, instants)
-            lengths_km = np.linalg.norm(places[:2] - places[2:], axis=1)
-            self._before_ns, self._after_ns = light_times_ns(lengths_km).tolist()
+            self._before_ns = self._lattice.light_time_ns(*self._ends, second)
+            self._after_ns = self._lattice.light_time_ns(*self._ends, second + SECOND)
             self._second = second
         return self._before_ns + (self._after_ns - self._before_ns) * past_ns // SECOND

@@ -5,6 +5,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
+from math import sqrt
 from typing import NamedTuple
 
 import numpy as np
@@ -27,6 +29,9 @@ STATION_STEP_S = 60
 
 SATELLITE_STEP_S = 3_600
 """Number of seconds for which a satellite's contacts are computed in one step."""
+
+POSITIONS_MAX = 16_384
+"""Number of positions of single sites that are cached, in about 6 MB."""
 
 
 class Address(NamedTuple):
@@ -128,13 +133,18 @@ class Lattice:
         """
         numbers = _checked(sites, self.n_sites)
         instants = np.full(numbers.size, at, np.int64)
-        grounded = numbers >= self.n_satellites
         times = (instants - WALKER_EPOCH) / SECOND
-        positions = satellite_positions(self.tables, np.where(grounded, 0, numbers), times)
-        for station in np.unique(numbers[grounded]).tolist() if grounded.any() else ():
+        grounded = numbers >= self.n_satellites
+        stations = sorted(set(numbers[grounded].tolist()))
+        satellites = np.where(grounded, 0, numbers) if stations else numbers
+        positions = satellite_positions(self.tables, satellites, times)
+        for station in stations:
             rows = numbers == station
-            fixed = ecef_km([self.station_at(station)])
-            positions[rows] = to_inertial(fixed, instants[rows])[:, 0]
+            if isinstance(at, int):
+                positions[rows] = _position(self, station, at)
+            else:
+                fixed = ecef_km([self.station_at(station)])
+                positions[rows] = to_inertial(fixed, instants[rows])[:, 0]
         return positions
 
     def hop_lengths_km(self, path: Sequence[int], at: Instant) -> FloatArray:
@@ -143,7 +153,11 @@ class Lattice:
 
     def light_time_ns(self, a: int, b: int, at: Instant) -> Duration:
         """Return the distance between two sites at an instant, divided by the speed of light."""
-        return int(light_times_ns(self.hop_lengths_km((a, b), at))[0])
+        ax, ay, az = _position(self, a, at)
+        bx, by, bz = _position(self, b, at)
+        # Unlike `math.dist`, this rounds as `hop_lengths_km` does.
+        length_km = sqrt((ax - bx) * (ax - bx) + (ay - by) * (ay - by) + (az - bz) * (az - bz))
+        return round(length_km / SPEED_OF_LIGHT_KM_S * SECOND)
 
     # --- links at an instant ----------------------------------------------------------------------
 
@@ -262,9 +276,18 @@ def light_times_ns(lengths_km: FloatArray) -> IntArray:
     return np.rint(lengths_km / SPEED_OF_LIGHT_KM_S * SECOND).astype(np.int64)
 
 
+@lru_cache(POSITIONS_MAX)
+def _position(lattice: Lattice, site: int, at: Instant) -> tuple[float, ...]:
+    """Return the position of one site, which both ends of each of its links need."""
+    if not 0 <= site < lattice.n_satellites:
+        return tuple(lattice.positions([site], np.array([at], np.int64))[0].tolist())
+    times = np.array([float(at - WALKER_EPOCH) / SECOND])
+    return tuple(satellite_positions(lattice.tables, np.array([site], np.int64), times)[0].tolist())
+
+
 def _checked(sites: ArrayLike, count: int) -> IntArray:
     """Return site numbers as a new array for the kernels, which check no bounds themselves."""
     numbers = np.array(sites, np.int64).reshape(-1)
-    if numbers.size and not 0 <= numbers.min() <= numbers.max() < count:
+    if numbers.size and numbers.view(np.uint64).max() >= count:  # Negative numbers wrap around.
         raise IndexError(f"site numbers must be from 0 to {count - 1}")
     return numbers
