@@ -170,6 +170,9 @@ SEALED_IDS = Ability(V8)
 CHILD_RECEIPTS = Ability(V7)
 """The node passes on the receipts of a child job that it hosts, if the parent asks for them."""
 
+CHUNK_BATCHES = Ability(V8)
+"""The node understands `ChunkBatch`."""
+
 COPY_RETRIES = Ability(V8)
 """A repeated `PublishOutputs` makes the node retry the holders that had no room for a copy.
 

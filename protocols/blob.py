@@ -27,6 +27,9 @@ REFERRALS_MAX = 3
 UPSTREAM_MAX = 8
 """Maximum length of a chain of nodes that wait for each other's copy of a blob."""
 
+BATCH_CHUNKS_MAX = 256
+"""Maximum number of blobs in one `ChunkBatch`."""
+
 FETCH_PRIORITY_MAX = 100
 """The highest priority of a fetch."""
 
@@ -76,6 +79,12 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES_MAX)]
 
 
+class ChunkBatch(msgspec.Struct, frozen=True, array_like=True, tag="chunks"):
+    """Several small blobs that are pushed together. Each chunk holds a whole blob."""
+
+    chunks: Annotated[tuple[Chunk, ...], Meta(max_length=BATCH_CHUNKS_MAX)]
+
+
 class Missing(msgspec.Struct, frozen=True, array_like=True, tag="missing"):
     """The reply to a `Want` from a node that does not have the requested blob."""
 
@@ -105,5 +114,5 @@ class Pending(msgspec.Struct, frozen=True, array_like=True, tag="pending"):
     """Whether the sender's fetch has yet to begin, is behind a gap, or gets no answers."""
 
 
-BlobMessage: TypeAlias = Want | Chunk | Missing | Referral | Pending
+BlobMessage: TypeAlias = Want | Chunk | ChunkBatch | Missing | Referral | Pending
 """Any message on packet port "blob"."""

@@ -170,6 +170,8 @@ class ReadBlob:
     """Whether to send nothing unless the blob is present and fits entirely in `length` bytes."""
     avoid: tuple[tuple[NodeId, NodeId], ...] | UnsetType = UNSET
     """Links, as pairs of nodes, that the packet should avoid if another route exists."""
+    more: tuple[Cid, ...] | UnsetType = UNSET
+    """Further whole blobs for the same packet. Any that cannot be read are left out."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -291,6 +291,8 @@ class BlobPushed:
 
     cid: Cid
     node: NodeId
+    more: tuple[Cid, ...] | UnsetType = UNSET
+    """Further blobs, in the order in which the node needs them. They travel in batches."""
 
 
 @dataclass(frozen=True, slots=True)

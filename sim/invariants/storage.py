@@ -22,7 +22,7 @@ from meshd.core import (
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from protocols.blob import Chunk
+from protocols.blob import Chunk, ChunkBatch
 from protocols.types import Cid
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -86,10 +86,11 @@ class DamageContainment(Invariant):
 
 def _check_piece(host: Host, payload: bytes) -> None:
     """Check that an outgoing piece of a damaged blob has the blob's true content."""
-    chunk = protocols.BLOB.decode(payload)
-    if isinstance(chunk, Chunk) and chunk.cid in host.blobs.flipped:
-        is_true = host.blobs.piece(chunk.cid, chunk.offset, len(chunk.data))[:] == chunk.data
-        require(is_true, "no node sends damaged content", host.name, chunk.cid, chunk.offset)
+    message = protocols.BLOB.decode(payload)
+    for chunk in message.chunks if isinstance(message, ChunkBatch) else (message,):
+        if isinstance(chunk, Chunk) and chunk.cid in host.blobs.flipped:
+            is_true = host.blobs.piece(chunk.cid, chunk.offset, len(chunk.data))[:] == chunk.data
+            require(is_true, "no node sends damaged content", host.name, chunk.cid, chunk.offset)
 
 
 class StoreLimits(Invariant):

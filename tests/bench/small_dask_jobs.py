@@ -30,9 +30,11 @@ def grow(client: Client, count: int) -> float:
 def figures(client: Client) -> dict[str, float]:
     """Run all measurements. This process, which holds the scheduler, counts as the coordinator."""
 
-    def cost(tasks: int, times: int) -> tuple[float, float, float]:
+    def cost(tasks: int, times: int, *, has_inputs: bool = False) -> tuple[float, float, float]:
         def run() -> None:
-            outputs = client.gather(client.map(str, range(tasks), pure=False))
+            arguments = [b"%07d\n" % task for task in range(tasks)] if has_inputs else range(tasks)
+            function = bytes.strip if has_inputs else str
+            outputs = client.gather(client.map(function, arguments, pure=False))
             assert list(map(int, outputs)) == list(range(tasks))
 
         return measure([psutil.Process(), *psutil.Process().children()], run, times)
@@ -41,8 +43,9 @@ def figures(client: Client) -> dict[str, float]:
     resident = statistics.median(client.run(lambda: psutil.Process().memory_info().rss).values())
     lone = cost(1, LONE_JOBS)
     three = cost(SHARDS, 1)
+    inputs = cost(SHARDS, 1, has_inputs=True)
     grow(client, 9)
-    return table_of(lone, three, cost(SHARDS, 1), resident / 1e6, start_s)
+    return table_of(lone, three, inputs, cost(SHARDS, 1), resident / 1e6, start_s)
 
 
 if __name__ == "__main__":

@@ -35,6 +35,16 @@ ECHO = """(module
     (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"""
 """A WebAssembly program that outputs eight bytes of its argument, so that all outputs differ."""
 
+COPY = """(module
+  (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (memory (export "memory") 1) (data (i32.const 0) "\\40\\00\\00\\00\\08")
+  (func (export "_start")
+    (drop (call $read (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 8)))
+    (i32.store8 (i32.const 71) (i32.const 32))
+    (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"""
+"""A program that copies a line of eight bytes with a space as its end, so that it is a new blob."""
+
 Cost: TypeAlias = tuple[float, float, float]
 """The median wall time, the first process's mean CPU time and that of all, in milliseconds."""
 
@@ -48,6 +58,7 @@ class Star:
         self.daemons: list[psutil.Process] = []
         self._next = 10_000_000
         (folder / "echo.wasm").write_bytes(wat2wasm(ECHO))
+        (folder / "copy.wasm").write_bytes(wat2wasm(COPY))
 
     def command(self, number: int, *words: str) -> str:
         program = [sys.executable, "-P", "-c", "from meshd.cli import main; main()"]
@@ -89,6 +100,16 @@ class Star:
         outputs = self.mesh.run(job)
         assert list(map(int, outputs)) == list(range(*span))
 
+    def run_with_inputs(self, shards: int) -> None:
+        """Run a job whose shards each read a new input of eight bytes, and check its outputs."""
+        numbers = [(self._next + shard) % 10**7 for shard in range(shards)]
+        self._next += shards
+        lines = self.folder / "lines"
+        lines.write_text("".join(f"{number:07}\n" for number in numbers))
+        model = self.folder / "copy.wasm"
+        job = Job(kind="wasm", model=model, input=lines, split="lines", shards=shards)
+        assert list(map(int, self.mesh.run(job))) == numbers
+
 
 def measure(processes: list[psutil.Process], work: Callable[[], object], times: int) -> Cost:
     """Call `work` repeatedly, and return the cost of one call."""
@@ -103,13 +124,14 @@ def measure(processes: list[psutil.Process], work: Callable[[], object], times: 
 
 
 def table_of(
-    lone: Cost, three: Cost, nine: Cost, size_mb: float, start_s: float
+    lone: Cost, three: Cost, inputs: Cost, nine: Cost, size_mb: float, start_s: float
 ) -> dict[str, float]:
     """Return the results of the measurements, keyed by their labels in the table."""
     return {
         "one-shard job on a neighbour, submission to result (ms)": lone[0],
         "CPU time of that job, total of 3 daemons (ms)": lone[2],
         "1,000 shards on 3 daemons, submission to results (ms)": three[0],
+        "the same with an input of 8 bytes for each shard (ms)": inputs[0],
         "1,000 shards on 9 daemons, submission to results (ms)": nine[0],
         "CPU time per shard, coordinator of 9 daemons (ms)": nine[1] / SHARDS,
         "CPU time per shard, total of 9 daemons (ms)": nine[2] / SHARDS,
@@ -124,10 +146,11 @@ def figures(star: Star) -> dict[str, float]:
     size_mb = star.daemons[1].memory_info().rss / 1e6
     lone = measure(star.daemons, lambda: star.run(1, "n1"), LONE_JOBS)
     three = measure(star.daemons, lambda: star.run(SHARDS), 1)
+    inputs = measure(star.daemons, lambda: star.run_with_inputs(SHARDS), 1)
     command = measure(star.daemons, lambda: star.command(0, "status"), 5)
     star.grow(9)
     nine = measure(star.daemons, lambda: star.run(SHARDS), 1)
-    results = table_of(lone, three, nine, size_mb, start_s)
+    results = table_of(lone, three, inputs, nine, size_mb, start_s)
     return results | {"run time of meshd status (ms)": command[0]}
 
 

@@ -126,6 +126,11 @@ BLOBS = (
     ),
     Limit("blobs whose holders a node remembers", "meshd.routing:HELD_BLOBS_MAX"),
     Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
+    Limit("blobs in one pushed batch", "protocols:BATCH_CHUNKS_MAX"),
+    Limit(
+        "blobs pushed to a node at once (others are requested)", "meshd.network.blobs:BATCHED_MAX"
+    ),
+    Limit("bytes of an input that is pushed in a batch", "meshd.network.blobs:BATCHED_BYTES_MAX"),
     Limit(
         "pushed blobs that wait for a contact (others are requested)",
         "meshd.network.blobs:PUSHES_WAITING_MAX",

@@ -16,15 +16,31 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.world import World, WorldOptions
 from tests.sim.sample_worlds import cabled
 
 CALLS_MAX = {
-    (3, 11): {"tiny shard": 1_855, "forwarded packet": 182, "idle minute": 18_350},
-    (3, 12): {"tiny shard": 1_795, "forwarded packet": 181, "idle minute": 17_900},
-    (3, 13): {"tiny shard": 1_795, "forwarded packet": 181, "idle minute": 17_900},
+    (3, 11): {
+        "tiny shard": 1_855,
+        "tiny shard with input": 2_280,
+        "forwarded packet": 182,
+        "idle minute": 18_350,
+    },
+    (3, 12): {
+        "tiny shard": 1_795,
+        "tiny shard with input": 2_280,
+        "forwarded packet": 181,
+        "idle minute": 17_900,
+    },
+    (3, 13): {
+        "tiny shard": 1_795,
+        "tiny shard with input": 2_280,
+        "forwarded packet": 181,
+        "idle minute": 17_900,
+    },
 }
 """The bounds for each supported Python, which are about 3% above the counts."""
 
@@ -35,13 +51,17 @@ Calls = dict[str, float]
 """The mean number of calls of each function, including built-in ones."""
 
 
-def tiny_shard() -> Calls:
+def tiny_shard(*, has_input: bool = False) -> Calls:
     """Count the calls of all three nodes for each shard of a job whose shards take 3 ms."""
     world = settled_mesh()
-    shards = tuple(ShardSpec(command=(str(number),)) for number in range(SHARDS))
+    inputs = [number.to_bytes(8) for number in range(SHARDS) if has_input]
+    shards = tuple(
+        ShardSpec(command=(str(number),), input=cid_of(inputs[number]) if has_input else None)
+        for number in range(SHARDS)
+    )
     spec = JobSpec(name="tiny", kind="onnx", shards=shards, estimate_s=0.003)
     with _counting(world, "abc", SHARDS) as calls:
-        job = world.submit("a", spec)
+        job = world.submit("a", spec, inputs)
         world.run_for(2 * SECOND)
     assert "completed" in world.recorder.jobs[job].endings
     return calls
@@ -68,6 +88,7 @@ def idle_minute() -> Calls:
 
 WORKLOADS: dict[str, Callable[[], Calls]] = {
     "tiny shard": tiny_shard,
+    "tiny shard with input": partial(tiny_shard, has_input=True),
     "forwarded packet": forwarded_packet,
     "idle minute": idle_minute,
 }

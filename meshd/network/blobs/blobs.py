@@ -42,12 +42,12 @@ from meshd.network.blobs.queues import FetchQueues
 from meshd.network.blobs.released import ReleasedBlobs
 from meshd.network.blobs.repairs import Repairs
 from meshd.network.blobs.requests import PieceRequests
-from meshd.network.blobs.server import BlobServer
+from meshd.network.blobs.server import PUSHED_MAX, BlobServer
 from meshd.network.blobs.sources import BlobSource
 from meshd.network.blobs.waiters import Waiters
 from meshd.network.context import NodeContext
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
-from protocols.blob import Chunk, Missing, Pending, Referral, Want
+from protocols.blob import Chunk, ChunkBatch, Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
@@ -204,10 +204,8 @@ class Blobs:
                 return self._on_holds(event, now)
             case BlobDamaged(cid=cid):
                 return self.repairs.on_damaged(cid, now)
-            case BlobPushed(cid=cid, node=node):
-                here = cid in self.pins and node != self._me
-                is_new_state = cid in self.holds.states and node != self.pins.source_of(cid)
-                return self._server.push(cid, node, now, is_paced=is_new_state) if here else []
+            case BlobPushed():
+                return [] if event.node == self._me else self._push(event, now)
             case ShardFinished() | ShardCheckpointed():
                 return self._on_made(event, now)
             case Started():
@@ -549,6 +547,18 @@ class Blobs:
 
     # --- requests of other nodes ------------------------------------------------------------------
 
+    def _push(self, pushed: BlobPushed, now: Instant) -> list[Effect]:
+        """Push blobs in batches where possible, and the first few of the others one by one."""
+        node = pushed.node
+        cids = (pushed.cid, *(pushed.more or ()))
+        batches = self._server.push_batches(cids, node, now) if pushed.more else []
+        effects: list[Effect] = []
+        for cid in cids[:PUSHED_MAX]:
+            if cid in self.pins:
+                is_new_state = cid in self.holds.states and node != self.pins.source_of(cid)
+                effects += self._server.push(cid, node, now, is_paced=is_new_state)
+        return effects + batches
+
     def _on_want(self, peer: NodeId, want: Want, now: Instant) -> list[Effect]:
         """Serve or refer a request, or hold it while this node is still fetching the blob."""
         if want.cid in self.pins:
@@ -598,6 +608,8 @@ class Blobs:
             source.on_answer(now)
         if isinstance(message, Chunk):
             return self._on_chunk(event, message, now)
+        if isinstance(message, ChunkBatch):
+            return [e for chunk in message.chunks for e in self._on_chunk(event, chunk, now)]
         fetch = self._fetches.get(message.cid)
         if fetch is None or not fetch.asked or fetch.source != event.source:
             return []

@@ -34,7 +34,7 @@ from meshd.core import (
 )
 from meshd.core.ports import BlobPort, BlobUnreadable, StoreBlocked
 from meshd.network.blobs.recall import recall_output
-from protocols.blob import Chunk, Missing, Pending
+from protocols.blob import BlobMessage, Chunk, ChunkBatch, Missing, Pending
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import MeshError
@@ -105,10 +105,14 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
             return [_open(cid, store)]
         case WriteBlob():
             return [_write_result(effect, _write(effect, store))]
+        case ReadBlob(more=tuple(more)):
+            replies = (_reply_to(effect, cid, store) for cid in (effect.cid, *more))
+            chunks = tuple(each for each in replies if isinstance(each, Chunk))
+            return [_payload(effect, ChunkBatch(chunks))]
         case ReadBlob():
             size = store.size(effect.cid)
             is_larger = effect.whole and (size is None or size > effect.length)
-            return [] if is_larger else [_read_piece(effect, store)]
+            return [] if is_larger else [_payload(effect, _reply_to(effect, effect.cid, store))]
         case LoadBlob():
             return [_load(effect, store)]
         case CloseBlob(cid=cid, keep=keep):
@@ -190,20 +194,20 @@ def _write_result(write: WriteBlob, code: str) -> Event:
     return BlobRejected(write.cid, code)
 
 
-def _reply_to(read: ReadBlob, store: BlobPort) -> Chunk | Missing | Pending:
-    size = store.size(read.cid)
+def _reply_to(read: ReadBlob, cid: Cid, store: BlobPort) -> Chunk | Missing | Pending:
+    size = store.size(cid)
     try:
-        data = store.read(read.cid, read.offset, read.length)
+        data = store.read(cid, read.offset, read.length)
     except BlobUnreadable:  # The requester retries, or turns to another holder.
-        return Pending(read.cid, 0, is_stalled=True)
+        return Pending(cid, 0, is_stalled=True)
     if size is None or data is None:
-        return Missing(read.cid)
-    return Chunk(read.cid, read.offset, size, data)
+        return Missing(cid)
+    return Chunk(cid, read.offset, size, data)
 
 
-def _read_piece(read: ReadBlob, store: BlobPort) -> Event:
-    """Read a requested piece, and return it or the reason for its absence as a payload."""
-    payload = protocols.BLOB.encode(_reply_to(read, store))
+def _payload(read: ReadBlob, message: BlobMessage) -> Event:
+    """Return the event that sends the result of a read."""
+    payload = protocols.BLOB.encode(message)
     where = read.destination
     lifetime = read.lifetime_ns
     # A pushed blob must arrive before the control message that refers to it.

@@ -51,6 +51,10 @@ class Holds:
     def __contains__(self, cid: object) -> bool:
         return cid in self.owners
 
+    def absent(self, cids: Iterable[Cid]) -> list[Cid]:
+        """Return those of the blobs that are not completely stored."""
+        return [cid for cid in cids if cid not in self._stored]
+
     def of_kind(self, kind: OwnerKind) -> Mapping[OwnerKey, tuple[Cid, ...]]:
         """Return the blobs of each owner of one kind, by its key."""
         return self._cids.get(kind, {})

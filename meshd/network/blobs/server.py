@@ -7,6 +7,7 @@ Before that, a request for a large blob behind a slow link may be referred to an
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
+from collections.abc import Iterable, Sequence
 
 from msgspec import UNSET
 
@@ -14,12 +15,14 @@ import protocols
 from meshd.base.waits import Pace
 from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.network.blobs.push_batches import CHUNK_HEADER_BYTES, pack
 from meshd.network.blobs.referrals import Referrals
 from meshd.network.blobs.turns import Turns
 from meshd.network.context import NodeContext
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import THIN_BPS, RouteRates, bytes_within
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
+from protocols.abilities import CHUNK_BATCHES
 from protocols.blob import Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
@@ -39,6 +42,21 @@ PEERS_MAX = 256
 
 PUSHES_MAX = 4_096
 """Number of recent (blob, node) pushes that are remembered to avoid repeating them."""
+
+PUSHED_MAX = 16
+"""Maximum number of blobs that are pushed one by one ahead of an offer or an invitation."""
+
+BATCHED_MAX = 1_024
+"""Maximum number of blobs that are pushed to a node in batches at once."""
+
+BATCHED_BYTES_MAX = 4_096
+"""Size of the largest stored blob that is pushed in a batch."""
+
+BATCH_BUDGET_BYTES = 512 << 10
+"""Bytes that a node may push in batches per second, to all nodes together."""
+
+BATCH_BUDGET_NS = SECOND // 10
+"""Time per second for which batches may occupy a route, which lowers the budget on a slow one."""
 
 PUSHES_PER_SECOND = 8
 """Maximum rate at which this node pushes small blobs to other nodes unrequested.
@@ -104,6 +122,10 @@ class BlobServer:
         self._pushed_at: deque[Instant] = deque(maxlen=PUSHES_PER_SECOND)
         self._waiting_until: list[Instant] = []
         """The end of the gap for which each waiting push is held in custody."""
+        self._sizes = context.pins.sizes
+        self._batch_second = 0
+        self._batch_bytes = 0
+        """The bytes that were pushed in batches during the second `_batch_second`."""
 
     @property
     def usage(self) -> tuple[int, int]:
@@ -191,15 +213,61 @@ class BlobServer:
             self._waiting_until.append(now + gap_ns)
         if is_limited:
             recent.append(now)
-        self._pushed.pop((cid, node), None)
-        self._pushed[cid, node] = now + gap_ns
-        since = now - PUSH_AGAIN_NS
-        while len(self._pushed) > PUSHES_MAX or next(iter(self._pushed.values())) < since:
-            self._pushed.popitem(last=False)
+        self._record_pushes([cid], node, gap_ns, now)
         packet = self._ids.next(now)
         lifetime_ns = piece_lifetime_ns(gap_ns, self._router.pace)
         bytes_max = pushed_bytes_max(self._rates.to_bps(node, now))
         return [ReadBlob(packet, cid, 0, bytes_max, node, lifetime_ns, whole=True)]
+
+    def push_batches(self, cids: Sequence[Cid], node: NodeId, now: Instant) -> list[Effect]:
+        """Push the smallest of some blobs in batches, as far as the budget allows.
+
+        Like `push`, this is best effort. Nothing is sent on a thin route or across a gap.
+        """
+        if not self._router.directory.supports(node, CHUNK_BATCHES):
+            return []
+        rate_bps = self._rates.to_bps(node, now)
+        if rate_bps < THIN_BPS or self._gap_ns(node, now):
+            return []
+        budget = bytes_within(BATCH_BUDGET_NS, rate_bps, 0, BATCH_BUDGET_BYTES)
+        if self._batch_second != now // SECOND:
+            self._batch_second = now // SECOND
+            self._batch_bytes = 0
+        sizes: dict[Cid, int] = {}
+        since = now - PUSH_AGAIN_NS
+        for cid in cids[:BATCHED_MAX]:
+            size = self._sizes.get(cid, 0)
+            if 0 < size <= BATCHED_BYTES_MAX and self._pushed.get((cid, node), since) <= since:
+                if self._batch_bytes >= budget:
+                    break
+                self._batch_bytes += size + CHUNK_HEADER_BYTES
+                sizes[cid] = size
+        if sizes:
+            self._record_pushes(sizes, node, 0, now)
+        lifetime_ns = piece_lifetime_ns(0, self._router.pace)
+        return [
+            ReadBlob(
+                self._ids.next(now),
+                cid,
+                0,
+                BATCHED_BYTES_MAX,
+                node,
+                lifetime_ns,
+                whole=True,
+                more=tuple(more),
+            )
+            for cid, *more in pack(sizes)
+        ]
+
+    def _record_pushes(
+        self, cids: Iterable[Cid], node: NodeId, gap_ns: Duration, now: Instant
+    ) -> None:
+        for cid in cids:
+            self._pushed.pop((cid, node), None)
+            self._pushed[cid, node] = now + gap_ns
+        since = now - PUSH_AGAIN_NS
+        while len(self._pushed) > PUSHES_MAX or next(iter(self._pushed.values())) < since:
+            self._pushed.popitem(last=False)
 
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return how long a packet to a node has to wait in predicted gaps, or 0 if in none."""

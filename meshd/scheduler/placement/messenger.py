@@ -9,7 +9,8 @@ import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from protocols.blob import Chunk
+from meshd.network.blobs.push_batches import pack
+from protocols.blob import Chunk, ChunkBatch
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.codecs import Codec
 from protocols.forward import PacketIds
@@ -25,9 +26,6 @@ JOB_PORT = "job"
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
 """Time after which an undelivered job message is dropped."""
-
-PUSHED_MAX = 16
-"""Maximum number of blobs per shard or job that are pushed to a node before it requests them."""
 
 ANSWER_GAP_NS = 6 * SECOND
 """Time for which an identical reply to the same node is suppressed."""
@@ -67,6 +65,17 @@ class Messenger(Generic[T]):
         """Return the effect that pushes a small blob to a node that is about to need it."""
         chunk = protocols.BLOB.encode(Chunk(cid, 0, len(data), data))
         return self._payload(node, BLOB_PORT, chunk, now)
+
+    def push_batches(
+        self, node: NodeId, blobs: dict[Cid, bytes], now: Instant
+    ) -> list[PayloadOffered]:
+        """Return the effects that push small blobs to a node that understands `ChunkBatch`."""
+        sizes = {cid: len(data) for cid, data in blobs.items()}
+        batches = (
+            ChunkBatch(tuple([Chunk(cid, 0, sizes[cid], blobs[cid]) for cid in cids]))
+            for cids in pack(sizes)
+        )
+        return [self._payload(node, BLOB_PORT, protocols.BLOB.encode(b), now) for b in batches]
 
     def push_stored(self, node: NodeId, cid: Cid, now: Instant) -> ReadBlob:
         """Return the effect that pushes a stored blob to a node, provided that it is small."""

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Iterable
 
 from meshd.core import Effect, Note
+from meshd.network.blobs.server import PUSHED_MAX
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher, is_tiny
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -150,12 +151,12 @@ class ShardDispatcher:
     ) -> list[Effect]:
         effects: list[Effect] = []
         for node, shards in batches:
-            effects += dict.fromkeys(push for i in shards for push in offers.pushed(job, i, node))
+            effects += [push for i in shards for push in offers.pushed(job, i, node)]
             effects += self._grants.grant_batch(job, shards, node, now)
             for shard in shards:
                 job.watches[shard].on_batched(now)
                 self._waits.charge(job, shard, now)
-        return effects
+        return offers.with_batched_pushes(effects) if effects else []
 
     def _ahead(self, job: ActiveJob) -> int:
         """Return the number of a job's offers that wait for a pass, in custody or unsent."""
@@ -198,11 +199,14 @@ class ShardDispatcher:
             job = self._store.running.get(name)
             if job is None:
                 continue
+            offered: list[Effect] = []
             for index, placement in enumerate(placements):
                 if placement.node is None:
                     voter = self._voters.choose(job, placement.shard, now)
                     placements[index] = dataclasses.replace(placement, node=voter)
-                effects += self._offer(job, placements[index], now)
+                offered += self._offer(job, placements[index], now)
+            is_wide = len(job.shards) > PUSHED_MAX
+            effects += offers.with_batched_pushes(offered) if is_wide else offered
             if job.is_verified:
                 job.place_by(now)  # Place the verification copies next, on different nodes.
             unplaced = [placement.shard for placement in placements if placement.node is None]

@@ -34,13 +34,14 @@ class JobBlobs:
         guardians = self._replicator.members_of(job.name)
         source, *others = [node for node in guardians if node != self._me] or [self._me]
         blobs = job.blobs
+        absent = self._holds.absent(blobs)
         self._holds.declare(OwnerKind.JOB, job.name, blobs)
         self._holds.mark_shared(shared_blobs(job.row.spec))
-        for cid in blobs:
+        for cid in absent:
             self._fetching.setdefault(cid, {})[job.name] = None
         return [
             BlobWanted(cid, source, lifetime_ns, others=tuple(others), owner=OwnerKind.JOB)
-            for cid in blobs
+            for cid in absent
         ]
 
     def release(self, job: ActiveJob) -> None:

@@ -8,13 +8,13 @@ from itertools import islice
 from msgspec.structs import replace
 
 from meshd.core import BlobPushed, Effect
+from meshd.network.blobs.server import PUSHED_MAX
 from meshd.scheduler.jobs.attempts import shard_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
-from meshd.scheduler.placement.messenger import PUSHED_MAX
 from protocols import abilities
 from protocols.bounds import ENV_SIZE, INPUTS_MAX
 from protocols.features import V4_WORK_S_MAX
@@ -23,7 +23,7 @@ from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, image_cids
 from protocols.platforms import image_for
 from protocols.reservations import offered_limits
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 INPUT_NAME_VARIABLE = "MESHD_INPUT_NAME"
 """The environment variable in which a shard gets the name of the file from which it descends."""
@@ -239,6 +239,16 @@ def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
     files = (work.model, job.shards[number].saved, own, *(file.cid for file in work.files))
     files += () if shard.gathered else shard.more_inputs or ()
     return [BlobPushed(cid, node) for cid in files[:PUSHED_MAX] if cid is not None]
+
+
+def with_batched_pushes(effects: list[Effect]) -> list[Effect]:
+    """Return the effects with all pushes to each node merged into one, ahead of the offers."""
+    by_node: dict[NodeId, dict[Cid, None]] = {}
+    for effect in effects:
+        if type(effect) is BlobPushed:
+            by_node.setdefault(effect.node, {})[effect.cid] = None
+    pushes = [BlobPushed(cid, node, tuple(more)) for node, (cid, *more) in by_node.items()]
+    return [*pushes, *[effect for effect in effects if type(effect) is not BlobPushed]]
 
 
 def _own_inputs(shard: ShardSpec, home: NodeId) -> tuple[Input, ...]:

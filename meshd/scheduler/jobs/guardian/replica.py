@@ -8,6 +8,7 @@ from itertools import islice
 
 from meshd.core import BlobPushed, BlobWanted, Effect, OwnerKind
 from meshd.network.blobs.holds import Holds
+from meshd.network.blobs.server import PUSHED_MAX
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
@@ -17,7 +18,6 @@ from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.shared_blobs import shared_blobs
 from meshd.scheduler.jobs.timing import FETCH_NS
-from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import RaftNode
@@ -36,6 +36,13 @@ FETCHES_MAX = 256
 
 The next group is requested when all fetches of the current group have ended.
 """
+
+
+def pushes_of(cids: tuple[Cid, ...], nodes: Iterable[NodeId]) -> list[Effect]:
+    """Return the effects that push a job's small blobs to guardians, in batches if it has many."""
+    if len(cids) > PUSHED_MAX:
+        return [BlobPushed(cids[0], node, cids[1:]) for node in nodes]
+    return [BlobPushed(cid, node) for node in nodes for cid in cids]
 
 
 @dataclass(slots=True)
@@ -174,6 +181,14 @@ class ReplicatedJob:
     # --- files of the job -----------------------------------------------------------------------
 
     @property
+    def _blobs(self) -> tuple[Cid, ...]:
+        return self.holds.of_kind(OwnerKind.GUARDIAN).get((self.raft.job, None), ())
+
+    def arrived_blobs(self) -> list[Cid]:
+        """Return the blobs of the job that this replica holds and no longer waits for."""
+        return [cid for cid in self._blobs if cid not in self.missing and cid not in self.fetching]
+
+    @property
     def has_all_blobs(self) -> bool:
         return self.keeps_blobs and not self.fetching and not self.missing
 
@@ -189,8 +204,9 @@ class ReplicatedJob:
         if row.following and spec.outputs_of:
             self.predecessor = spec.outputs_of.job
             self.early_ns = 0 if START_KEY in self.raft.rows else row.following.early_ns or 0
-        self.missing = dict.fromkeys(blobs_in_order(spec))
-        self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), self.missing)
+        cids = blobs_in_order(spec)
+        self.missing = dict.fromkeys(self.holds.absent(cids))
+        self.holds.declare(OwnerKind.GUARDIAN, (self.raft.job, None), cids)
         self.holds.mark_shared(shared_blobs(spec))
         rows_ns = CATCH_UP_NS * max(0, len(spec.shards) // SHARDS_MAX - 1)
         self.membership.extra_catch_up_ns = rows_ns + self.copy_ns
@@ -238,8 +254,7 @@ class ReplicatedJob:
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Push the job's small blobs to newly invited guardians, without waiting for requests."""
-        cids = self.holds.of_kind(OwnerKind.GUARDIAN).get((self.raft.job, None), ())[:PUSHED_MAX]
-        return [BlobPushed(cid, node) for node in nodes for cid in cids]
+        return pushes_of(self._blobs, nodes)
 
     def release_blobs(self) -> None:
         """Release all blobs and checkpoints that this replica holds for the job."""

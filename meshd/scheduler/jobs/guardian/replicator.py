@@ -19,7 +19,7 @@ import msgspec
 
 import protocols
 from meshd.base.timers import Timers
-from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
+from meshd.core import Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.context import NodeContext
@@ -40,7 +40,7 @@ from meshd.scheduler.jobs.guardian.events import (
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
-from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob
+from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob, pushes_of
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
     JobEnd,
@@ -58,7 +58,7 @@ from meshd.scheduler.jobs.replicated_rows import (
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.timing import earliest
-from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
+from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
 from meshd.scheduler.replication import barriers
@@ -315,8 +315,7 @@ class JobReplicator:
         rows |= founders_row({n: self._founders[n][0] for n in first if n in self._founders})
         replica.reported_rows = set(rows)
         output = replica.raft.bootstrap(rows, job.row.deadline, now, founders)
-        pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]
-        effects += [BlobPushed(cid, node) for node in replica.raft.others for cid in pushed]
+        effects += pushes_of(tuple(dict.fromkeys(job.blobs)), replica.raft.others)
         return [*effects, *self._after(job.name, replica, output, now)]
 
     def end_search(self, job: JobId) -> None:
@@ -496,12 +495,16 @@ class JobReplicator:
         effects: list[Effect] = []
         for name, replica in self._table.end_fetch(cid, is_stored=True):
             replica.copy.advanced_at = now
-            if not replica.leads and self._router.geometry.names:
-                traffic = (replica.traffic.get(self._me), self._blob_traffic.take([cid]))
-                replica.traffic[self._me] = total_traffic(traffic)
-            effects += replica.fetch(self._me)
-            effects += self._after(name, replica, RaftOutput(), now)
+            self._count_traffic(replica, [cid])
+            if not replica.fetching or replica.fetch_at is not None:
+                effects += replica.fetch(self._me)
+                effects += self._after(name, replica, RaftOutput(), now)
         return effects
+
+    def _count_traffic(self, replica: ReplicatedJob, cids: list[Cid]) -> None:
+        if cids and not replica.raft.is_leader and self._router.geometry.names:
+            traffic = (replica.traffic.get(self._me), self._blob_traffic.take(cids))
+            replica.traffic[self._me] = total_traffic(traffic)
 
     def on_blob_failed(self, cid: Cid, now: Instant) -> None:
         """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
@@ -609,8 +612,9 @@ class JobReplicator:
             replica.release_blobs()
             if raft.next_deadline() is None and name in self.live:
                 self._retire(name)
-        elif raft.rows and not replica.lapsed:
+        elif raft.rows and not replica.lapsed and not replica.keeps_blobs:
             effects += replica.keep_blobs(self._me)
+            self._count_traffic(replica, replica.arrived_blobs())
         elif not raft.rows:
             replica.release_blobs()
             if replica.home == self._me and name not in self.departed.jobs:

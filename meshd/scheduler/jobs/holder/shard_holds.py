@@ -25,16 +25,18 @@ class ShardHolds:
     def add(self, shard: HeldShard, me: NodeId, *, is_in_batch: bool) -> list[BlobWanted]:
         """Hold the blobs of a newly accepted shard, and return the requests for those it awaits.
 
-        A shard of a batch does not ask again for a stored blob that another shard holds.
+        A shard of a batch does not ask for the blobs that are stored already.
         """
-        wanted = [blob for blob in shard.blobs if not (is_in_batch and self._is_shared(blob[0]))]
+        wanted = []
+        for cid, source in shard.blobs:
+            if is_in_batch and cid in self._stored:
+                shard.byte_hops += self._receipts.take_byte_hops(cid)
+            else:
+                wanted.append((cid, source))
         shard.missing = tuple(dict(wanted))
         self._fetching[shard.lease] = shard
         self._holds.declare(OwnerKind.SHARD, shard.lease, dict(shard.blobs))
         return shard.requests(wanted, me) if wanted else []
-
-    def _is_shared(self, cid: Cid) -> bool:
-        return cid in self._stored and OwnerKind.SHARD in self._holds.owners.get(cid, ())
 
     def update(self, shard: HeldShard) -> None:
         """Hold a shard's present inputs, checkpoints and outputs, and nothing else."""

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import Effect, ShardFinished
 from meshd.network.blobs.server import pushed_bytes_max
 from meshd.network.context import NodeContext
-from meshd.routing.route_rates import RouteRates
+from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.power.supply import Usage
-from protocols.abilities import RECEIPT_BATCHES
+from protocols.abilities import CHUNK_BATCHES, RECEIPT_BATCHES
 from protocols.job import CheckpointSaved, Finished, Leased, LogOutput, Renew
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
-from protocols.types import MILLISECOND, Instant, NodeId
+from protocols.types import MILLISECOND, Cid, Instant, NodeId
 
 ACCEPT_DELAY_NS = 10 * MILLISECOND
 """Time for which the acceptance of a tiny shard waits for the other offers of its batch."""
@@ -150,18 +152,31 @@ class ShardReports:
         self.due_at = None
         receipts = [receipt for _, receipt, _ in ended if receipt is not None]
         signed = iter(self._receipts.sign(receipts) if receipts else ())
-        effects = self._confirm(now) if self._unconfirmed else []
+        accepted = self._confirm(now) if self._unconfirmed else []
+        effects: list[Effect] = []
+        outputs: dict[NodeId, dict[Cid, bytes]] = {}
         for shard, receipt, data in ended:
             assert shard.finished is not None
             shard.finished = replace(shard.finished, receipt=receipt and next(signed))
             if shard.withheld:
                 effects += self.flush_log(shard, now)
-            sent = self._messenger.send(shard.scheduler, shard.finished, now)
+            effects.append(self._messenger.send(shard.scheduler, shard.finished, now))
             output = shard.finished.output
             sink = shard.offer.sink
-            if output is not None and data is not None and sink not in (None, self._me):
-                rate_bps = self._rates.to_bps(sink, now)
-                if len(data) <= pushed_bytes_max(rate_bps):
-                    effects.append(self._messenger.push(sink, output, data, now))
-            effects.append(sent)
-        return effects
+            if output is not None and data is not None and sink and sink != self._me:
+                outputs.setdefault(sink, {})[output] = data
+        pushes = [e for sink, blobs in outputs.items() for e in self._push(sink, blobs, now)]
+        return [*accepted, *pushes, *effects]
+
+    def _push(self, sink: NodeId, outputs: dict[Cid, bytes], now: Instant) -> Sequence[Effect]:
+        """Push the outputs that are small for the route to their sink, in batches if possible."""
+        rate_bps = self._rates.to_bps(sink, now)
+        bytes_max = pushed_bytes_max(rate_bps)
+        small = {cid: data for cid, data in outputs.items() if len(data) <= bytes_max}
+        if (
+            len(small) > 1
+            and rate_bps >= THIN_BPS
+            and self._directory.supports(sink, CHUNK_BATCHES)
+        ):
+            return self._messenger.push_batches(sink, small, now)
+        return [self._messenger.push(sink, cid, data, now) for cid, data in small.items()]
