@@ -123,15 +123,13 @@ class RunBatches:
         self, worker: WorkerProcess, shards: tuple[RunShard, ...], cids: list[Cid], output: str
     ) -> list[ShardFinished]:
         """Send a batch unless an input is damaged, and return the results of its first shards."""
-        blobs = self._blobs
+        contents = {cid: data for cid in cids if (data := self._blobs.get(cid)) is not None}
+        if not all(cid in contents for cid in cids):
+            return []
+        await worker.send(
+            Assignment(shards[0], {}, output, inline=True, batch=shards, contents=contents)
+        )
         results: list[ShardFinished] = []
-        with blobs.using(*cids) as paths:
-            if not blobs.are_on_disk(cids):
-                await trio.to_thread.run_sync(blobs.flush)
-            if not all(map(blobs.verify, cids)):
-                return []
-            files = dict(zip(cids, map(str, paths), strict=True))
-            await worker.send(Assignment(shards[0], files, output, inline=True, batch=shards))
-            while (finished := await worker.receive()).code != BATCH_END:
-                results.append(finished)
+        while (finished := await worker.receive()).code != BATCH_END:
+            results.append(finished)
         return results

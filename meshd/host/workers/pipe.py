@@ -74,6 +74,8 @@ class Assignment(NamedTuple):
     """The confinement of a command, or None if it runs without a sandbox."""
     batch: tuple[RunShard, ...] = ()
     """The shards to run in order, beginning with `shard`, if this is a batch (see `batches`)."""
+    contents: dict[Cid, bytes] | None = None
+    """The verified blobs of a batch, which spare a confined worker a request for each file."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

@@ -26,8 +26,7 @@ def test_a_full_disk_fails_the_run_instead_of_leaving_the_files_out(
     with tarfile.open(path, "w") as archive:
         archive.addfile(tarfile.TarInfo("mask.png"), io.BytesIO())
     shard = SimpleNamespace(passed_files=(("shard-0000", "archive"),))
-    files = SimpleNamespace(read=lambda name: name.open("rb"))
-    blobs = SimpleNamespace(files=files, paths={"archive": path})
+    blobs = SimpleNamespace(open=lambda cid: io.BytesIO(path.read_bytes()))
     folder = RunFolder(tmp_path / "run")
     monkeypatch.setattr(Path, "mkdir", refuse)
     with pytest.raises(MeshError, match="files of earlier stages") as raised:

@@ -10,7 +10,11 @@ from worker_harness import MB, WorkerHarness
 
 from meshd.core import RunShard
 from meshd.host.workers import batches
+from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.process import WorkerProcess
+from meshd.host.workers.sandbox.opened import DaemonFiles
+from protocols.cid import cid_of
 from protocols.types import SECOND
 
 pytestmark = pytest.mark.long
@@ -99,6 +103,7 @@ async def after_one_run(pool, folder, inputs, monkeypatch):
 
     async def recorded_send(self, assignment):
         if assignment.batch:
+            assert not assignment.files  # The inputs are in the message.
             sent.append([shard.run for shard in assignment.batch])
         await send(self, assignment)
 
@@ -119,6 +124,14 @@ async def test_a_large_input_keeps_only_its_own_shard_from_a_batch(harness, tmp_
     assert (await run_as_tiny(harness, queue.pop(0))).code == "ok"
     assert (await run_as_tiny(harness, queue.pop(0))).data == b"1"
     assert sent == [["1", "3"]]
+
+
+def test_a_batch_runs_on_the_inputs_in_its_message(tmp_path):
+    cid = cid_of(b".sent")
+    shard = RunShard("0", "wasm", None, (cid,), (), 20 * SECOND, 256 * MB, MB, 0)
+    folder = RunFolder(tmp_path / "run")
+    folder.prepare(shard, ShardBlobs({}, {}, DaemonFiles(), {cid: b".sent"}))
+    assert folder.stdin.read_bytes() == (folder.work / "in" / "0").read_bytes() == b".sent"
 
 
 async def test_a_damaged_input_in_a_batch_restarts_no_worker(harness, tmp_path, monkeypatch):

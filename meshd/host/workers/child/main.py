@@ -175,7 +175,9 @@ class Worker:
         """
         shard = assignment.shard
         output = Path(assignment.output)
-        blobs = ShardBlobs(assignment.files, shard.options.parts, self._files)
+        blobs = ShardBlobs(
+            assignment.files, shard.options.parts, self._files, assignment.contents or {}
+        )
         begun = time.perf_counter_ns()
         try:
             if shard.kind == "onnx":

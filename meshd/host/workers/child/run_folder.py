@@ -111,7 +111,7 @@ class RunFolder:
                 (self.work / name).mkdir(mode=0o700)
         if shard.inputs or shard.kind == "command":
             blobs.copy(shard.inputs, self.stdin)
-        if len(shard.inputs) == 1:
+        if len(shard.inputs) == 1 and shard.inputs[0] not in blobs.contents:
             _duplicate(self.stdin, self.work / "in" / "0")
         else:
             for number, cid in enumerate(shard.inputs):
@@ -149,8 +149,9 @@ class RunFolder:
             return f"the job has a file or folder named {PASSED_FOLDER!r}"
         try:
             for name, cid in shard.passed_files:
-                with blobs.files.read(blobs.paths[cid]) as source:
-                    size = os.fstat(source.fileno()).st_size
+                with blobs.open(cid) as source:
+                    size = source.seek(0, os.SEEK_END)
+                    source.seek(0)
                     unpack(source, self.work / PASSED_FOLDER / name, bytes_max=size)
         except ArchiveError as error:
             cause = error.__context__

@@ -5,7 +5,9 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from io import BytesIO
 from pathlib import Path
+from typing import BinaryIO
 
 from meshd.host.workers.pipe import NOT_LOADED
 from meshd.host.workers.sandbox.opened import DaemonFiles
@@ -21,13 +23,21 @@ class ShardBlobs:
     paths: Mapping[Cid, str]
     parts: Parts
     files: DaemonFiles
+    contents: Mapping[Cid, bytes]
+    """The blobs that came with the assignment, and so have no path."""
+
+    def open(self, cid: Cid) -> BinaryIO:
+        """Open one blob for reading."""
+        if cid in self.contents:
+            return BytesIO(self.contents[cid])
+        return self.files.read(self._path(cid))
 
     def copy(self, cids: Iterable[Cid], target: Path) -> Path:
         """Concatenate the files with these CIDs into `target`, and return `target`."""
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with target.open("wb") as joined:
             for part in (part for cid in cids for part in self.parts.get(cid, (cid,))):
-                with self.files.read(self._path(part)) as source:
+                with self.open(part) as source:
                     shutil.copyfileobj(source, joined)
         return target
 
@@ -37,7 +47,7 @@ class ShardBlobs:
         This is the blob store's own file. If the file is split, or the sandbox hides the store, it
         is a copy in `folder`.
         """
-        is_usable = self.files.are_visible and cid not in self.parts
+        is_usable = self.files.are_visible and cid not in self.parts and cid not in self.contents
         return Path(self._path(cid)) if is_usable else self.copy([cid], folder / cid)
 
     def _path(self, cid: Cid) -> str:
