@@ -101,6 +101,9 @@ PEER_SOURCES = Ability(V5)
 POWER_FORECASTS = Ability(V5)
 """The node does not take the lack of a beacon for ample power."""
 
+HELD_BEACONS = Ability(V8)
+"""The node reads a beacon's hold time, and does not take its author for idle during that time."""
+
 PREEMPTION = Ability(V5)
 """The node lets an urgent shard displace another."""
 

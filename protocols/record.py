@@ -99,7 +99,7 @@ PowerForecast: TypeAlias = Annotated[
 class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """A gossip statement of a node's current load, which coordinators use to place shards."""
 
-    optional_items = 3
+    optional_items = 4
 
     slots: Slots
     """Number of shards that the node can run at the same time."""
@@ -121,6 +121,8 @@ class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """Number of queued shards at each priority from 0 to 9, or None if all have the default."""
     preemptible: Annotated[int, Meta(ge=0, le=9)] | None = None
     """The lowest priority of a running shard that has a checkpoint, or None if none has."""
+    hold_ns: Nanoseconds | None = None
+    """Time by which the node postpones repeating this beacon, and readers extend its validity."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):

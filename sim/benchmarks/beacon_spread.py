@@ -56,7 +56,8 @@ class BeaconSpread:
         if node in self._run.dead:
             return
         publisher = self._publishers[node]
-        for effect in publisher.update(self._bidders[node].current_load(now), now, self._gap_ns):
+        load = self._bidders[node].current_load(now)
+        for effect in publisher.update(load, now, self._gap_ns, may_hold=lambda: True):
             assert isinstance(effect, Publish) and isinstance(effect.body, Beacon)
             self._publish(node, effect.body, now)
         due = publisher.publish_at

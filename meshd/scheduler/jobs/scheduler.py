@@ -514,7 +514,8 @@ class Scheduler:
             job.on_clock_jump(by_ns)
 
     def _beacon(self, now: Instant) -> list[Effect]:
-        return self.runner.beacon(now, self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS))
+        gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
+        return self.runner.beacon(now, gap_ns, self.loads.may_hold_beacons)
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         coordinator = self.coordinator

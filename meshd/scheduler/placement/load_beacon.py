@@ -3,6 +3,7 @@
 A beacon is published when the load changes, and is repeated periodically for as long as the load
 differs from the idle load that other nodes assume by default. If only its power differs, a node
 publishes one beacon with a forecast instead, and is silent for as long as the forecast holds.
+A node whose slots are full gives its beacon a hold time, and is silent for the predicted wait.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from meshd.core import Effect, Publish
+from meshd.network.gossip.beacon_reach import CORRECTION_NS, is_routine
 from meshd.scheduler.power.forecast import report_of, step_at
 from protocols.record import Beacon, PowerForecast
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
@@ -35,6 +37,9 @@ A beacon with a forecast lives until this long after its last step, and so do th
 replace it. If an old beacon outlived a newer one, nodes that had missed the newer one would spread
 the old one again.
 """
+
+BEACON_HOLD_MAX_NS = MINUTE
+"""Longest hold time of a beacon. It bounds how long a node that misses the next one is misled."""
 
 FORECAST_SPAN_NS = HOUR
 """Interval at which a node renews its forecast if its power does not become ample."""
@@ -70,7 +75,17 @@ class BeaconPublisher:
         self._forecast_expires_at: Instant = 0
         """The time until which other nodes may hold a forecast of this node."""
         self._must_replace = False
-        """Whether other nodes still hold the beacon of this node's last shutdown."""
+        """Whether other nodes still hold the beacon of this node's last shutdown, or one with a
+        hold time from before a restart.
+        """
+        self._hold_ns: Duration = 0
+        """The hold time of the last beacon, which `_last` does not include."""
+        self._held_until: Instant = 0
+        """The latest end of the hold time of any beacon of this node."""
+        self._may_hold_from: Instant = 0
+        """The time from which a beacon travels no farther than the one that will replace it."""
+        self._must_repeat = False
+        """Whether the last beacon cut a hold time short, and is sent twice in case it is lost."""
 
     @property
     def reports_power(self) -> bool:
@@ -91,6 +106,9 @@ class BeaconPublisher:
         if not beacon.slots and self._last is not None and self._last.slots:
             self._last = beacon
             self._must_replace = True
+        if beacon.hold_ns and replace(beacon, hold_ns=None) != self._last:
+            self._last = beacon
+            self._must_replace = True
         if beacon.forecast and beacon != self._last:
             self._last = beacon
             self._keep_until_end(beacon.forecast)
@@ -106,6 +124,7 @@ class BeaconPublisher:
         now: Instant,
         gap_ns: Duration = BEACON_GAP_NS,
         predict: Callable[[Instant], PowerForecast | None] | None = None,
+        may_hold: Callable[[], bool] = lambda: False,
     ) -> list[Effect]:
         """Return an effect that publishes `current` if a beacon is due. Call after every event.
 
@@ -116,6 +135,7 @@ class BeaconPublisher:
             predict: Returns the node's power forecast, or None if it may not or need not send one.
                 It is given only while the node has no work. The first beacon after work has no
                 forecast, because more work often follows at once.
+            may_hold: Returns whether all other nodes understand a hold time.
         """
         if self._last is not None and (forecast := self._last.forecast):
             has_ended = now >= forecast[-1].at
@@ -124,29 +144,57 @@ class BeaconPublisher:
                 return []
             if has_ended and current == self._known == predicted(current, forecast, now):
                 self._last = current
-        if current == self._last == self._known:
+        if current == self._last == self._known and not self._must_repeat:
             self.publish_at = None
             return []
         due = self.publish_at
-        if due is None or self._has_changed(current):
+        if due is None or self._has_changed(current) or (self._hold_ns and not may_hold()):
             soonest = self._published_at + gap_ns
             due = soonest if due is None else min(due, soonest)
         self.publish_at = due
         if due > now:
             return []
+        self._set_hold(current, now, may_hold)
         periods = -(-gap_ns // BEACON_PERIOD_NS)
-        self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS
+        self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS + self._hold_ns
         if predict and self._was_idle and (forecast := predict(now)):
             current = replace(current, forecast=forecast)
             self.publish_at = forecast[-1].at
             self._keep_until_end(forecast)
+        self._was_idle = predict is not None
+        return [self._publish(current, now)]
+
+    def _publish(self, current: Beacon, now: Instant) -> Publish:
+        """Return the effect that publishes a load, which outlives all beacons that it replaces."""
         self._last = current
         self._published_at = now
-        self._was_idle = predict is not None
         left_ns = self._forecast_expires_at - now
         anew = left_ns > 0 or self._must_replace
         self._must_replace = False
-        return [Publish(current, max(BEACON_TTL_NS, left_ns), anew=anew)]
+        if self._hold_ns:
+            current = replace(current, hold_ns=self._hold_ns)
+        ttl_ns = max(BEACON_TTL_NS, left_ns, self._held_until - now + BEACON_TTL_NS)
+        return Publish(current, ttl_ns, anew=anew)
+
+    def _set_hold(self, current: Beacon, now: Instant, may_hold: Callable[[], bool]) -> None:
+        """Choose the hold time of the beacon that is about to be published.
+
+        It is the predicted wait in whole periods, so that repeated beacons still share frames. A
+        beacon with a queue gets none, because it invites work stealing only while it is recent.
+        """
+        last = self._last
+        if last is not None and last.hold_ns:  # It predates a restart.
+            self._held_until = now + last.hold_ns
+        if last is not None and (last.hold_ns or not is_routine(last, self._known)):
+            self._may_hold_from = now + CORRECTION_NS
+        self._must_repeat = self._held_until > now + BEACON_PERIOD_NS and current != last
+        self._hold_ns = 0
+        is_steady = current.wait_ns >= BEACON_PERIOD_NS and not current.queued
+        if is_steady and now >= self._may_hold_from and is_routine(current, self._known):
+            hold_ns = round(current.wait_ns / BEACON_PERIOD_NS) * BEACON_PERIOD_NS
+            self._hold_ns = min(hold_ns, BEACON_HOLD_MAX_NS) if may_hold() else 0
+        earlier = min(self._held_until, now + BEACON_HOLD_MAX_NS)  # The clock may have gone back.
+        self._held_until = max(earlier, now + self._hold_ns) if self._hold_ns else earlier
 
     def _keep_until_end(self, forecast: PowerForecast) -> None:
         """Make this and all later beacons live for as long as the one with `forecast` does."""

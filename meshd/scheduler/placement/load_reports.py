@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.sunlight import LAST
 from meshd.routing.router import Router
-from meshd.scheduler.placement.load_beacon import predicted
+from meshd.scheduler.placement.load_beacon import BEACON_HOLD_MAX_NS, predicted
 from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from protocols.job import Bid
 from protocols.record import Beacon
@@ -19,7 +19,8 @@ BEACON_AGE_MAX_NS = 25 * SECOND
 """Age at which a load beacon is ignored as stale: two and a half beacon periods.
 
 The node then gets no new work, unless its presence or the roster gives an idle load for it, in
-which case it is assumed to be idle. The age of a power forecast counts from its last step.
+which case it is assumed to be idle. The age of a power forecast counts from its last step,
+and that of a beacon with a hold time from the end of that time.
 """
 
 BID_AGE_MAX_NS = 2 * SECOND
@@ -137,7 +138,7 @@ class LoadReports:
         """Return the times at which a node's load changes even if no message arrives."""
         ends = [LAST]
         if load := self.loads.get(node):
-            instants = (load.issued_at, *(at for at, _ in load.sent.values()))
+            instants = (_held_until(load), *(at for at, _ in load.sent.values()))
             ends += [at + BEACON_AGE_MAX_NS for at in instants]
             if forecast := load.beacon.forecast:
                 steps = [self._router.clocks.local_time(node, step.at) for step in forecast]
@@ -152,7 +153,7 @@ class LoadReports:
         Of an old beacon only the forecast counts, because the node may since have been drained or
         restarted with other slots, which its presence shows.
         """
-        beacon = load.beacon if now - load.issued_at <= BEACON_AGE_MAX_NS else None
+        beacon = load.beacon if now - _held_until(load) <= BEACON_AGE_MAX_NS else None
         forecast = load.beacon.forecast
         if not forecast:
             return beacon
@@ -162,3 +163,8 @@ class LoadReports:
         if beacon is None or beacon.power is None or at - forecast[-1].at > BEACON_AGE_MAX_NS:
             return None
         return replace(predicted(beacon, forecast, at), forecast=forecast)
+
+
+def _held_until(load: NodeLoad) -> Instant:
+    """Return the end of a beacon's hold time, or its time of issue if it has none."""
+    return load.issued_at + min(load.beacon.hold_ns or 0, BEACON_HOLD_MAX_NS)

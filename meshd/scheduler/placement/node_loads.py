@@ -72,8 +72,8 @@ class LoadTable:
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
-        self._without_forecasts: list[NodeId] | None = None
-        """The members that ignore power forecasts, or None if members have changed since."""
+        self._lacking: dict[abilities.Ability, list[NodeId]] = {}
+        """The members that lack each ability, cached until the members change."""
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
         self.local_health = router.local_health
@@ -93,7 +93,7 @@ class LoadTable:
     def load_roster(self, roster: Roster) -> None:
         """Adopt the idle loads that the roster lists, and discard all cached assessments."""
         self._reports.load_roster(roster)
-        self._without_forecasts = None
+        self._lacking = {}
         self._search.clear()
 
     def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
@@ -102,7 +102,7 @@ class LoadTable:
         None removes the idle load, unless the roster lists one for the node.
         """
         self._search.reassess(author)
-        self._without_forecasts = None
+        self._lacking = {}
         self._reports.set_idle(author, idle, issued_at)
         if idle is not None:
             self._lift_suspension(author, issued_at)
@@ -223,7 +223,7 @@ class LoadTable:
 
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
-        self._without_forecasts = None
+        self._lacking = {}
         self._wide_asks.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
@@ -269,14 +269,22 @@ class LoadTable:
         which would take the silence for ample power. Otherwise it is the same for all nodes, so
         that their renewals share frames.
         """
-        directory = self._router.directory
-        if self._without_forecasts is None:
-            self._without_forecasts = directory.lacking(abilities.POWER_FORECASTS)
-        if any(directory.verdicts.get(node) != "gone" for node in self._without_forecasts):
+        if not self._all_support(abilities.POWER_FORECASTS):
             return None
         span_ns = FORECAST_SPAN_NS if self._router.gossip_hops is None else FORECAST_GRID_NS
         soonest = now + span_ns // 2
         return soonest - soonest % -span_ns
+
+    def may_hold_beacons(self) -> bool:
+        """Return whether this node may give its beacons a hold time instead of repeating them."""
+        return self._all_support(abilities.HELD_BEACONS)
+
+    def _all_support(self, ability: abilities.Ability) -> bool:
+        """Return whether every member that is not declared dead has an ability."""
+        directory = self._router.directory
+        if ability not in self._lacking:
+            self._lacking[ability] = directory.lacking(ability)
+        return all(directory.verdicts.get(node) == "gone" for node in self._lacking[ability])
 
     def lacks_power(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has reported that its battery or heat lets no shard start now."""

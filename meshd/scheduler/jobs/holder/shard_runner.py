@@ -559,14 +559,20 @@ class ShardRunner:
         self.bidder.set_replica_load(slots, now)
         return self._start(now)
 
-    def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
+    def beacon(
+        self,
+        now: Instant,
+        gap_ns: Duration = BEACON_GAP_NS,
+        may_hold: Callable[[], bool] = lambda: False,
+    ) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every change."""
         if self.held and self.beacon_publisher.is_rate_limited(now, gap_ns):
             self.bidder.refresh(now)
             return []
         load = self.bidder.current_load(now)
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
-        return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
+        predict = self._predict if is_idle else None
+        return self.beacon_publisher.update(load, now, gap_ns, predict, may_hold)
 
     def _predict(self, now: Instant) -> PowerForecast | None:
         """Return the forecast that may stand for this idle node's next beacons, or None."""
