@@ -208,7 +208,7 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     The node holds the shard under a lease, which expires if no renewal arrives for `lease_ns`.
     """
 
-    optional_items = 5
+    optional_items = 6
 
     job: Job_
     shard: ShardIndex
@@ -259,6 +259,11 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     passed: Passed | None = None
     is_turn: bool | None = None
     """True if the shard is a turn of a service, which may write answers; otherwise None."""
+    quiet_presence: Nanoseconds | None = None
+    """Issue time of the holder's presence if the lease is quiet, otherwise None.
+
+    While that presence is current and the two nodes are in contact, the holder may renew rarely.
+    """
 
 
 class InputsReady(LastFieldOptional, frozen=True, tag="feed"):

@@ -7,13 +7,14 @@ events for a paused or slow node, and a disk with pending commits.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from meshd.core import Event, FrameReceived, StatementAccepted, TimerFired
 from meshd.network.membership.membership import PRESENCE_TTL_NS
 from meshd.node.node import Node, NodeConfig
+from meshd.orbits.contacts.plan import ContactPlan
 from protocols.cipher import Cipher
 from protocols.forward import Authenticator
 from protocols.record import Body, Presence, Record, Signer, Statement, sign
@@ -292,3 +293,10 @@ def prelaunch_records(host: Host, now: Instant) -> list[Record]:
         sign(Statement(host.id, number, now, PRESENCE_TTL_NS, body), host.sign)
         for number, body in enumerate(bodies, start=1)
     ]
+
+
+def planned_neighbours(host: Host, hosts: Iterable[Host], plan: ContactPlan) -> list[Host]:
+    """Return the hosts that have at least one contact with `host` in the plan."""
+    contacts = plan.contacts_of(plan.index_of(host.config.site))
+    sites = {plan.names[contact.peer] for contact in contacts}
+    return [other for other in hosts if other.config.site in sites]

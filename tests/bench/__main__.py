@@ -77,6 +77,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "job-times-large": job_times.show_large_inputs,
     "speeds": learned_speeds.show,
     "wide": wide.show,
+    "shard-events": wide.show_events,
     "widest": wide.show_widest,
     "workflows": workflows.show,
     "wire": lambda console: show_rows(console, wire.rows()),

@@ -67,6 +67,16 @@ def show_widest(console: Console) -> None:
     show(console, WIDEST)
 
 
+def show_events(console: Console) -> None:
+    """Print the number of events that all nodes together handle for each running shard."""
+    case = WideJob(*SHELL, 120, 60)
+    run = _run(case)
+    table = Table("job", "events for each shard", "job time (s)", box=None)
+    label = "120 shards of 60 s on 264 satellites"
+    table.add_row(label, f"{run['events'] / case.shards:.0f}", f"{run['job_s']:.1f}")
+    console.print(table)
+
+
 def compare(console: Console) -> None:
     """Print the times of jobs with tiny shards or large inputs, beside the latest release's."""
     table = Table("job time (s)", f"release {LATEST}", "this commit", box=None)

@@ -30,7 +30,7 @@ class WideJob(NamedTuple):
 
 
 def measure(case: WideJob, seed: int) -> dict[str, float]:
-    """Return a job's time, the number of satellites that ran it, and this process's CPU time."""
+    """Return a job's time, its numbers of satellites and of events, and this process's CPU time."""
     scenario = {
         "constellation": case.constellation,
         "duration": f"{DURATION_S}s",
@@ -40,6 +40,7 @@ def measure(case: WideJob, seed: int) -> dict[str, float]:
         scenario | ({"link": case.link} if case.link else {}), seed, trace=False
     ) as mesh:
         mesh.run_for(5)
+        idle_events = mesh._run.mesh.world.events
         job = mesh.submit(
             case.home,
             case.home,
@@ -52,10 +53,12 @@ def measure(case: WideJob, seed: int) -> dict[str, float]:
         mesh.run_for(1)
         while not (outcome := mesh.job(job)).ended_at:
             mesh.run_for(1)
+        events = mesh._run.mesh.world.events - idle_events
     assert outcome.status == "completed", outcome.code
     return {
         "job_s": (outcome.ended_at - outcome.submitted_at) / SECOND,
         "satellites": len({shard.holder for shard in outcome.shards[: case.shards]}),
+        "events": events,
         "cpu_s": time.process_time(),
     }
 

@@ -535,7 +535,7 @@ class Scheduler:
             case PayloadArrived():
                 return self._on_payload(event, now)
             case PayloadLost():
-                runner.renewals.on_packet_lost(event)
+                runner.renewals.on_packet_lost(event, now)
                 return coordinator.on_packet_lost(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.loads.exclude(node)
@@ -718,8 +718,10 @@ class Scheduler:
             case StatementAccepted(author=author, body=Bookings() as bookings):
                 self.loads.shared.on_statement(author, bookings)
             case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):
+                self.gaps.incarnations.on_presence(author, issued_at)
                 issued_at = clocks.local_time(author, issued_at)
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
+                self.runner.renewals.review_quiet(now)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
 
     # --- messages -------------------------------------------------------------------------------

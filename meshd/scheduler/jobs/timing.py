@@ -11,6 +11,27 @@ It is also the longest that a node delays a result in order to report it with ot
 FETCH_NS = 60 * SECOND
 """Timeout for fetching one of a job's blobs, such as an input, a checkpoint or a result."""
 
+QUIET_SHARD_NS = 10 * SECOND
+"""Expected run time from which a shard may get a quiet lease, which is renewed rarely.
+
+A crash or a pause makes a holder suspect, a restart gives it a new presence, and a partition
+removes its route. While the coordinator sees none of these, it extends the short lease by itself,
+for up to `LONG_LEASE_NS` after a renewal. The holder watches for the same signs, and returns to
+frequent renewals at the first one, so that a false alarm costs it no shard.
+"""
+
+QUIET_FACTOR = 5
+"""Factor by which a quiet lease spaces out renewals: the ratio of the long to the usual lease."""
+
+QUIET_REVIEW_NS = SECOND
+"""Interval at which a coordinator consults the failure detector about its quiet leases."""
+
+QUIET_EXTENSION_NS = 7 * SECOND // 2
+"""Time for which a quiet lease lasts after a review that has found its holder in contact.
+
+Neighbours notice a failure in about 2 s, so the sum is within the usual lease duration.
+"""
+
 
 def earliest(*deadlines: Instant | None) -> Instant | None:
     """Return the earliest of the deadlines that are set, or None if none is."""

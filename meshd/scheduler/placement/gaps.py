@@ -8,6 +8,7 @@ from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
+from meshd.scheduler.placement.incarnations import Incarnations
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.files import FILE_PORT
 from protocols.types import SECOND, Instant, NodeId
@@ -32,6 +33,7 @@ class Gaps:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self.incarnations = Incarnations(router)
         self._since: Instant = 0
         self._bounds: dict[NodeId, Instant | None] = {}
 

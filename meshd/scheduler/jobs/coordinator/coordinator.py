@@ -620,11 +620,10 @@ class JobCoordinator:
             case LostLeadership():
                 self.broker.cancel(job.name)
                 self.queue.remove(job, now)
-                for number, held in job.rows_held():
-                    self._loads.on_ended(held.holder or self._me, (job.name, number))
+                redirects = self._grants.hand_over(job, now)
                 self._blobs.release(job)
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
-                return [*dropped, *self._end_children(job, now)]
+                return [*dropped, *redirects, *self._end_children(job, now)]
             case QuorumLost():
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)

@@ -6,6 +6,7 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
+from meshd.scheduler.jobs.timing import QUIET_EXTENSION_NS, QUIET_REVIEW_NS
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
@@ -26,6 +27,7 @@ LONG_LEASE_NS = 30 * SECOND
 """Lease duration for a shard that is estimated at `LONG_SHARD_NS` or more.
 
 Its renewals would otherwise be most of a mesh's traffic. A dead holder is still noticed at once.
+It is also the longest that a quiet lease lasts without a renewal (see `QUIET_SHARD_NS`).
 """
 
 LONG_SHARD_NS = 300 * SECOND
@@ -163,6 +165,39 @@ class LeaseDeadlines:
         """Return the issue time of a node's latest presence, or 0 if the node is unknown."""
         member = self._router.directory.members.get(node)
         return member.issued_at if member else 0
+
+    def quiet_presence(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return the presence to which a node's quiet lease is tied, or None if it may have none.
+
+        News of a failure travels only a few hops in a lattice, and late over passes or thin links.
+        """
+        router = self._router
+        if node == self._me or router.geometry.is_lattice:
+            return None
+        if self.thin_allowance_ns(node, now) or self.is_intermittent(node, now):
+            return None
+        return self._loads.gaps.incarnations.if_in_contact(node, now)
+
+    def quiet_until(
+        self, node: NodeId, presence_at: Instant, renewed_at: Instant, now: Instant
+    ) -> Instant:
+        """Return the time to which a quiet lease is extended without a renewal, or 0 if it is not.
+
+        Args:
+            presence_at: The presence to which the lease is tied, as `quiet_presence` gave it.
+        """
+        router = self._router
+        if self._loads.gaps.incarnations.if_in_contact(node, now) != presence_at:
+            return 0
+        health = router.local_health
+        limit = max(renewed_at, health.stalled_at) + router.pace.stretch(LONG_LEASE_NS)
+        until = min(limit, now + router.pace.stretch(QUIET_EXTENSION_NS))
+        return until + 2 * (self._loads.trip_ns(node, now) + health.slack_ns)
+
+    def quiet_review_at(self, now: Instant) -> Instant:
+        """Return the time of the next review of quiet leases, which all share one timer event."""
+        interval_ns = self._router.pace.stretch(QUIET_REVIEW_NS)
+        return now + interval_ns - now % interval_ns
 
     def may_be_held_up(self, node: NodeId, presence_at: Instant, count: int, now: Instant) -> bool:
         """Return whether a pass can explain why a holder's renewal is overdue.

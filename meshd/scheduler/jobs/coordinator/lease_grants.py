@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
 from meshd.network.context import NodeContext
-from meshd.routing.blob_traffic import is_in_orbit
 from meshd.scheduler.jobs.coordinator import offers, returning_holders, stages
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder, FormerLease
@@ -40,6 +39,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.jobs.timing import QUIET_SHARD_NS
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
@@ -52,8 +52,7 @@ from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
-from meshd.scheduler.placement.request import Lot, expected_bytes
-from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
+from meshd.scheduler.placement.request import Lot
 from protocols import abilities
 from protocols.errors import InputError
 from protocols.job import (
@@ -221,6 +220,9 @@ class LeaseGrants:
         lease_ns = self._usual_lease_ns(job, shard, lot)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
+        may_be_quiet = lease_ns == LEASE_NS and lot.work_ns >= QUIET_SHARD_NS
+        if may_be_quiet and (presence_at := self._deadlines.quiet_presence(node, now)) is not None:
+            job.watches[shard].make_quiet(presence_at)
         self._deadlines.on_offer(node, now)
         self._assign(job, shard, node, now, is_ahead=bool(self._loads.gaps.arrival(node, now)))
         lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
@@ -261,6 +263,7 @@ class LeaseGrants:
             options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
             sources=holders.sources_for(self._context, lot, node, now),
             is_turn=job.name in self._store.service_turns or None,
+            quiet_presence=job.watches[shard].quiet_presence,
         )
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
@@ -342,6 +345,17 @@ class LeaseGrants:
         able = (node for node in holders if supports(node, abilities.NEW_GUARDIANS))
         return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in able]
 
+    def hand_over(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Give up a job's leases, and redirect the quiet holders in time for the claim window."""
+        quiet = set()
+        for shard, row in job.rows_held():
+            self._loads.on_ended(row.holder or self._me, (job.name, shard))
+            if row.holder and job.watches[shard].quiet_presence is not None:
+                quiet.add(row.holder)
+        redirect = NotLeader(job.name, self._leaders(job.name))
+        told = sorted(quiet) if redirect.guardians else ()
+        return [self.messenger.send(node, redirect, now) for node in told]
+
     def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
         """Return the nodes whose thin routes are full of offers, and when each has room again."""
         return self._deadlines.backlogged(now)
@@ -388,6 +402,13 @@ class LeaseGrants:
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
         review_at = self._deadlines.review_at(due_at, now)
+        is_quiet = watch.quiet_presence is not None and row.phase is Phase.HELD
+        if (
+            is_quiet
+            and self._loads.gaps.incarnations.of(row.holder) == watch.quiet_presence
+            and due_at < review_at
+        ):
+            review_at = self._deadlines.quiet_review_at(now)
         job.timers.set(shard, min(due_at, at_most or due_at), review_at)
 
     def _send_lease(
@@ -567,8 +588,14 @@ class LeaseGrants:
         holder = job.shards[shard].holder
         assert holder is not None
         deadlines = self._deadlines
-        if job.timers.expires_at[shard] > now:
-            self._set_timer(job, shard, now, at_most=job.timers.expires_at[shard])
+        due_at = job.timers.expires_at[shard]
+        if watch.quiet_presence is not None and job.shards[shard].phase is Phase.HELD:
+            until = deadlines.quiet_until(holder, watch.quiet_presence, watch.renewed_at, now)
+            if until > now:
+                job.timers.set(shard, max(due_at, until), deadlines.quiet_review_at(now))
+                return []
+        if due_at > now:
+            self._set_timer(job, shard, now, at_most=due_at)
         elif deadlines.has_just_returned(holder, now) or deadlines.has_just_stalled(now):
             self._set_timer(job, shard, now)  # No renewal could be heard yet.
         elif deadlines.may_be_backlogged(watch.renewed_at, watch.lease_ns, now):
@@ -725,7 +752,7 @@ class LeaseGrants:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
                 holder = job.shards[shard].holder
-                is_misplaced = self._crosses_ground_link(job, shard)
+                is_misplaced = stages.crosses_ground_link(job, shard, self._router.directory)
                 if is_misplaced or (holder and self._waits_for_newer_node(job, shard, holder, now)):
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
@@ -736,24 +763,6 @@ class LeaseGrants:
                 followers = stages.expect_followers(job, shard, now)
                 effects += [self._feed(job, follower, now) for follower in followers]
         return effects
-
-    def _crosses_ground_link(self, job: ActiveJob, shard: int) -> bool:
-        """Return whether a pipeline shard would fetch far more over a ground link than was planned.
-
-        A pipeline is placed before its outputs exist, so only by the sizes that its job declares.
-        """
-        spec = job.row.spec
-        directory = self._router.directory
-        node = job.shards[shard].holder
-        for earlier in job.spec_of(shard).takes:
-            number = job.producer_of(earlier)
-            own = spec.shards[earlier]
-            planned_bytes = max(LIGHT_BYTES, 2 * expected_bytes(spec.work(own), own))
-            if number is not None and job.watches[number].made_bytes > planned_bytes:
-                maker = job.shards[number].holder
-                if node and maker and is_in_orbit(directory, node) != is_in_orbit(directory, maker):
-                    return True
-        return False
 
     def release_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
         """Release all nodes of a pipeline that could not be fully placed, unless it has started."""

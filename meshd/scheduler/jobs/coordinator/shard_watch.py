@@ -28,6 +28,8 @@ class ShardWatch:
     """Time at which the lease was granted or last renewed."""
     presence_at: Instant = 0
     """Issue time of the holder's presence when the lease was granted or last renewed."""
+    quiet_presence: Instant | None = None
+    """Issue time of the holder's presence to which a quiet lease is tied, or None for any other."""
     overdue_count: int = 0
     """Number of times since then that a pass was taken to have held up the renewal."""
     unanswered: Offer | None = None
@@ -58,11 +60,16 @@ class ShardWatch:
         self.lease_ns = lease_ns
         self.booking = booking
         self.claimed_epoch = None
+        self.quiet_presence = None
         self.awaiting_input = awaits_input
+
+    def make_quiet(self, presence_at: Instant) -> None:
+        self.quiet_presence = presence_at
 
     def on_adopted(self, claimed_epoch: int, lease_ns: Duration, *, awaits_input: bool) -> None:
         """Record that a run of an earlier leader goes on, with inputs that are unknown here."""
         self.claimed_epoch = claimed_epoch
+        self.quiet_presence = None
         self.lease_ns = lease_ns
         self.awaiting_input = awaits_input
         self.inputs = None

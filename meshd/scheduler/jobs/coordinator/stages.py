@@ -12,9 +12,13 @@ from collections.abc import Container
 from functools import partial
 from itertools import pairwise
 
+from meshd.routing.blob_traffic import is_in_orbit
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.gangs import grouped
 from meshd.scheduler.jobs.states import IDLE, UNPLACED, Phase
+from meshd.scheduler.placement.request import expected_bytes
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from protocols.features import V4_WORK_S_MAX
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -203,3 +207,21 @@ def is_last(job: ActiveJob, shard: int) -> bool:
 
 def _is_done(job: ActiveJob, shard: int, done: Container[int]) -> bool:
     return shard in done or job.shards[shard].phase is Phase.DELIVERED
+
+
+def crosses_ground_link(job: ActiveJob, shard: int, directory: Directory) -> bool:
+    """Return whether a pipeline shard would fetch far more over a ground link than was planned.
+
+    A pipeline is placed before its outputs exist, so only by the sizes that its job declares.
+    """
+    spec = job.row.spec
+    node = job.shards[shard].holder
+    for earlier in job.spec_of(shard).takes:
+        number = job.producer_of(earlier)
+        own = spec.shards[earlier]
+        planned_bytes = max(LIGHT_BYTES, 2 * expected_bytes(spec.work(own), own))
+        if number is not None and job.watches[number].made_bytes > planned_bytes:
+            maker = job.shards[number].holder
+            if node and maker and is_in_orbit(directory, node) != is_in_orbit(directory, maker):
+                return True
+    return False

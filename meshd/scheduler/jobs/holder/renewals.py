@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from meshd.core import PayloadLost
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
+from meshd.scheduler.jobs.timing import QUIET_FACTOR
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.bounds import SHARDS_RENEWED_MAX
@@ -39,6 +40,29 @@ class Renewals:
         """The predicted arrival of the renewal that is waiting for each node behind a gap."""
         self._unreached: set[NodeId] = set()
         """The nodes to which a message has been lost since the last renewal."""
+        self._quiet: dict[Lease, tuple[NodeId, Instant, Instant]] = {}
+        """The coordinator of each quiet lease, and its presence and this node's at the offer."""
+
+    def on_held(self, shard: HeldShard, now: Instant) -> None:
+        """Schedule a new lease's first renewal, which is early because `Accept` may be lost."""
+        self.due_by(now + renewal_ns(shard.offer))
+        if (own := shard.offer.quiet_presence) is not None:
+            theirs = self._gaps.incarnations.if_in_contact(shard.scheduler, now)
+            if theirs is not None:
+                self._quiet[shard.lease] = (shard.scheduler, theirs, own)
+
+    def end_quiet(self, shard: HeldShard, now: Instant) -> None:
+        """Return to frequent renewals of a lease, because it has a result or a new epoch."""
+        if self._quiet and self._quiet.pop(shard.lease, None):
+            self.due_by(now + renewal_ns(shard.offer))
+
+    def review_quiet(self, now: Instant) -> None:
+        """Renew at once, and often from then on, where either end of a quiet lease is in doubt."""
+        for lease, (node, theirs, own) in list(self._quiet.items()):
+            is_same = self._gaps.incarnations.of(self._me) == own and node not in self._unreached
+            if not is_same or self._gaps.incarnations.if_in_contact(node, now) != theirs:
+                del self._quiet[lease]
+                self.due_by(now)
 
     def due_by(self, at: Instant) -> None:
         self.due_at = at if self.due_at is None else min(self.due_at, at)
@@ -54,7 +78,7 @@ class Renewals:
         is_cut_off = shard.has_logged and not self._gaps.has_route(shard.scheduler, now)
         return shard.take_withheld(keeps_log=is_cut_off)
 
-    def on_packet_lost(self, lost: PayloadLost) -> None:
+    def on_packet_lost(self, lost: PayloadLost, now: Instant) -> None:
         """Send the next renewal of an unreached coordinator's leases to the guardians as well.
 
         A holder may never learn that its coordinator is gone: in a lattice, suspicions travel only
@@ -62,9 +86,11 @@ class Renewals:
         """
         if lost.port == JOB_PORT and self.due_at is not None:
             self._unreached.add(lost.destination)
+            self.review_quiet(now)
 
     def on_routes_changed(self, now: Instant) -> None:
         """Resume the renewals sooner where a gap ends earlier than predicted."""
+        self.review_quiet(now)
         for node, until in self._silent_until.items():
             self._silent_until[node] = min(until, self.gap_ends_at(node, now) or now)
             self.due_by(self._silent_until[node])
@@ -81,6 +107,8 @@ class Renewals:
             ended_by: A shard that ended by this time is overdue for release, so its `Finished`
                 report may be retransmitted in place of a renewal.
         """
+        self._quiet = {lease: terms for lease, terms in self._quiet.items() if lease in held}
+        self.review_quiet(now)
         self.due_at = None
         silent = {node: until for node, until in self._silent_until.items() if until > now}
         gap_ends: dict[NodeId, Instant | None] = dict(silent)
@@ -93,9 +121,7 @@ class Renewals:
                 awaited = self._awaited(shard, node)
                 if awaited not in gap_ends:
                     gap_ends[awaited] = self.gap_ends_at(awaited, now)
-                self.due_by(
-                    silent.get(awaited) or gap_ends[awaited] or now + renewal_ns(shard.offer)
-                )
+                self.due_by(silent.get(awaited) or gap_ends[awaited] or self._next_at(shard, now))
                 if awaited in silent:
                     continue
                 is_leader = node == shard.scheduler
@@ -115,6 +141,11 @@ class Renewals:
             for at in range(0, len(leased), SHARDS_RENEWED_MAX):
                 messages.append((node, Renew(tuple(leased[at : at + SHARDS_RENEWED_MAX]))))
         return messages
+
+    def _next_at(self, shard: HeldShard, now: Instant) -> Instant:
+        """Return when to renew a lease again. One that needs an answer is renewed often."""
+        is_quiet = shard.lease in self._quiet and not (shard.lost or shard.awaits_input)
+        return now + renewal_ns(shard.offer) * (QUIET_FACTOR if is_quiet else 1)
 
     def _awaited(self, shard: HeldShard, node: NodeId) -> NodeId:
         """Return the node whose contact a renewal with `node` depends on.

@@ -50,7 +50,7 @@ from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_r
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.recalls import Recalls
-from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals, renewal_ns
+from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.holder.stopped_runs import StoppedRuns
@@ -271,7 +271,7 @@ class ShardRunner:
             task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
             self.schedule.add(shard.lease, task)
         self._job_deadlines.set(shard.lease, offer.ends_at)
-        self.renewals.due_by(now + renewal_ns(offer))
+        self.renewals.on_held(shard, now)
         return shard
 
     def _image_refusal(self, offer: Offer) -> str:
@@ -343,6 +343,7 @@ class ShardRunner:
         While that node is "gone", renewals are also sent to the job's other guardians. A shard that
         still lacks files goes on fetching them, because the guardians have them too.
         """
+        self.renewals.review_quiet(now)
         shards = [shard for shard in self.held.values() if shard.scheduler == node]
         for shard in shards:
             shard.lost = verdict == "gone"
@@ -381,6 +382,7 @@ class ShardRunner:
             declined = self._messenger.send(leader, Decline(*lease, "not-held"), now)
             return [*self._drop(before, now), declined]
         reports = self._reports.flush(now)
+        self.renewals.end_quiet(shard, now)
         del self.held[before]
         self.held[lease] = shard
         self.schedule.rename(before, lease, leader)
@@ -669,6 +671,7 @@ class ShardRunner:
         shard.since = now
         self.schedule.end(shard.lease)
         self._overdue.cancel(shard.lease)
+        self.renewals.end_quiet(shard, now)
         usage = self.supply.end(shard.run, now)
         has_more = self._has_queued(shard.offer.job) or shard.offer.job in self.recalls.counts
         return self._reports.finish(shard, event, usage, now, has_more=has_more)
