@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import math
 import re
+from contextlib import suppress
 from fractions import Fraction
+from typing import Any
 
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
@@ -207,9 +209,12 @@ BPS_IN = {"": 1.0, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _RATE = re.compile(r"(\d+\.?\d*(?:e[+-]?\d+)?|\.\d+) ?([kKmMgGtT]?)(?:bps|b/s|bit|bit/s)", re.A)
 """Pattern for a bit rate such as `2.5 Gb/s`. It captures the number and the unit prefix."""
 
+RATE_KEY_UNITS = {"_bps": 1.0, "_mbps": 1e6, "_gbps": 1e9}
+"""The endings of the keys that take a data rate, each with the bits per second in its unit."""
 
-def parse_rate(text: str) -> float:
-    """Parse a rate such as `100Mbps`, `2.5 Gb/s` or `20mbit` and return it in bit/s.
+
+def parse_rate(text: str, unit_bps: float = 1.0) -> float:
+    """Parse a rate such as `100Mbps`, `2.5 Gb/s` or `20mbit`, and return it in `unit_bps` bit/s.
 
     Raises:
         InputError: "bad-rate" if the text is not a positive, finite rate with a unit.
@@ -218,4 +223,28 @@ def parse_rate(text: str) -> float:
     rate = float(found[1]) * BPS_IN[found[2].upper()] if found else 0.0
     if not 0 < rate < math.inf:
         raise InputError("bad-rate", f"not a rate: {text!r}; write 500kbps, 100Mbps or 2.5Gbps")
-    return rate
+    # Neighbours compare their link policies, so 8.2Mb/s must be 8.2e6, not 8199999.999999999.
+    return float(f"{rate / unit_bps:.15g}")
+
+
+def rate_key_unit(key: object) -> float | None:
+    """Return the bit/s in the unit of a key such as `laser_gbps`, or None if it takes no rate."""
+    return RATE_KEY_UNITS.get("".join(str(key).rpartition("_")[1:]))
+
+
+def rate_as_number(value: Any, unit_bps: float | None) -> Any:
+    """Return a text such as `2Mb/s` as a multiple of `unit_bps`.
+
+    Any other value, and every value if `unit_bps` is None, is returned for the caller to validate.
+    """
+    if unit_bps and isinstance(value, str) and not value.isdigit():
+        with suppress(InputError):
+            return parse_rate(value, unit_bps)
+    return value
+
+
+def format_rate(rate_bps: float, digits: int = 6) -> str:
+    """Round a rate to `digits` significant digits, and format it with a prefix, as in `8 kb/s`."""
+    rounded = float(f"{rate_bps:.{digits}g}")
+    prefix = next((each for each in "TGMk" if rounded >= BPS_IN[each.upper()]), "")
+    return f"{rounded / BPS_IN[prefix.upper()]:.15g} {prefix}b/s"

@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from meshd.base.units import parse_duration, parse_rate
+from meshd.base.units import format_rate, parse_duration, parse_rate
 from meshd.cli.local_launch import launch
 from meshd.cli.output import Json, format_count, print_outcome, print_result, print_table
 from meshd.client.connection import CAPABILITY_VARIABLE, DAEMON_VARIABLE, Client
@@ -175,7 +175,7 @@ def ls(home: ParentHome = None, json: Json = False) -> None:
 
 
 def _row(link: LocalLink) -> list[object]:
-    rates = [f"{bps / 1e6:g} Mb/s" if bps else "-" for bps in (link.rate_bps, link.back_rate_bps)]
+    rates = [format_rate(bps) if bps else "-" for bps in (link.rate_bps, link.back_rate_bps)]
     rate = ", back ".join(dict.fromkeys(rates))
     return [" - ".join(link.between), link.state, f"{link.delay_ms:g} ms", rate, link.fault]
 

@@ -14,6 +14,7 @@ import typer
 
 from meshd.base.intake.places import split_places
 from meshd.base.names import some_names
+from meshd.base.units import format_rate
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
@@ -356,8 +357,8 @@ def _rate(hop: dict[str, Any]) -> str:
     """Format the rate of a hop, and say how it is known if the hop is a standing link."""
     basis = hop.get("rate_basis")
     if basis == "measured":
-        return f"{hop['rate_bps'] / 1e3:.3g} kb/s (measured)"
-    return f"{hop['rate_bps'] / 1e9:g} Gb/s" + (f" ({basis})" if basis else "")
+        return f"{format_rate(hop['rate_bps'], 3)} (measured)"
+    return format_rate(hop["rate_bps"]) + (f" ({basis})" if basis else "")
 
 
 def print_alternatives(answer: dict[str, Any], k: int) -> None:

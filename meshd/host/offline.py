@@ -124,7 +124,7 @@ class OfflineSource:
             routing = routing_of(with_user_functions(rules).get("routing"))
             plan = check_rule(replace(imported.plan, routing=routing))
             imported = replace(imported, plan=plan, cautions=(*imported.cautions, *unused))
-            names = tuple(plan.names[plan.index_of(name_of_place(place))] for place in places)
+            names = tuple(imported.site_name(name_of_place(place)) for place in places)
             return OfflineContext(names, plan.start, imported=imported)
         loaded = self.load(rules.get("rules", SKY_RULES))
         sky, names = with_places(loaded.sky, list(expand_station_files(places)))

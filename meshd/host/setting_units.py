@@ -1,4 +1,4 @@
-"""Rewrites the durations and sizes among a daemon's settings, before they are validated.
+"""Rewrites the durations, sizes and rates among a daemon's settings, before they are validated.
 
 The results are spellings that every release reads, such as `180d` for `6 months`. Flags are saved
 in that form, so a home can still be rolled back.
@@ -20,6 +20,8 @@ from meshd.base.units import (
     parse_mebibytes,
     portable_duration,
     portable_size,
+    rate_as_number,
+    rate_key_unit,
     spell_duration,
 )
 from meshd.host.adapters.user_files import warn_once
@@ -34,7 +36,7 @@ AGES = ("files_max_age", "results_max_age")
 
 
 def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault]:
-    """Rewrite the durations and sizes of a document in place, and return their faults.
+    """Rewrite the durations, sizes and rates of a document in place, and return their faults.
 
     Args:
         is_stored: Whether the settings come from config.toml or the environment. Nobody may be
@@ -55,6 +57,8 @@ def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault
                 data[key] = _memory(value)
             elif key.endswith("_mb"):
                 data[key] = _mebibytes(value)
+            else:
+                data[key] = rate_as_number(value, rate_key_unit(key))
         except InputError as error:
             faults.append(KeyFault((key,), f"{key}: {error.message}"))
     return faults
@@ -76,8 +80,10 @@ def _duration(document: ParsedDocument, key: str, is_stored: bool, text: str) ->
 
 
 def _link_rule(rule: Any, respell: Callable[[str], str]) -> Any:
-    """Respell a rule such as `acquisition=15s`, but not a rate such as `isl_rate_bps=10M`."""
+    """Respell a rule such as `acquisition=15s` or `isl_rate_bps=2Mb/s`."""
     name, _, value = str(rule).partition("=")
+    if unit_bps := rate_key_unit(name.strip()):
+        return f"{name}={rate_as_number(value, unit_bps)}"
     if not is_duration(value):
         return rule
     from meshd.orbits.contacts.link_policy import LinkPolicy  # imports NumPy

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.base.units import format_rate, parse_rate
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -110,7 +111,6 @@ def path(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
-    from meshd.base.units import parse_rate
     from sim.research.emulators import FORMATS, export_trace
     from sim.research.path_trace import PathModel, trace_findings, trace_path
     from sim.research.rain import ITU, parse_rain
@@ -137,6 +137,7 @@ def _show_path(summary: dict[str, Any]) -> None:
     model = "geometry alone; a real terminal is slower and less steady (see --access)"
     if summary["access"]:
         model = f"geometry and the access profile {summary['access']}"
+    rates = (format_rate(1e6 * summary[f"rate_{end}_mbps"], 4) for end in ("min", "max"))
     print_fields(
         [
             ("between", f"{summary['from']} and {summary['to']}"),
@@ -146,7 +147,7 @@ def _show_path(summary: dict[str, Any]) -> None:
             ("percentiles", percentiles),
             *[("range", format_ranges(summary["range_ms"]))] * bool(summary["access"]),
             ("model", model),
-            ("rate", f"{summary['rate_min_mbps']:.4g} to {summary['rate_max_mbps']:.4g} Mb/s"),
+            ("rate", " to ".join(rates)),
             ("loss", f"{summary['loss']:.2%}"),
         ]
     )

@@ -229,7 +229,7 @@ def format_value(value: float | None, unit: str = "", digits: int = 1) -> str:
 
 
 def format_gbps(gbps: float) -> str:
-    """Format a rate given in Gb/s, using Mb/s or kb/s if it is below 1 Gb/s."""
-    units = ((1.0, "Gb/s"), (1e-3, "Mb/s"), (1e-6, "kb/s"))
+    """Format a rate given in Gb/s, using a smaller unit if it is below 1 Gb/s."""
+    units = ((1.0, "Gb/s"), (1e-3, "Mb/s"), (1e-6, "kb/s"), (1e-9, "b/s"))
     size, unit = next((each for each in units if not 0 < gbps < each[0]), units[-1])
     return format_value(gbps / size, unit)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from msgspec.structs import asdict
 
+from meshd.base.units import format_rate
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, format_access, read_access
 from meshd.host.adapters.atomic_file import write_atomically
@@ -297,7 +298,7 @@ def _fit(
         trace = read_link_trace(capacity)
         profile, peak_bps = fit_rate(profile, np.array(trace.rates_bps), trace.rate_step_ns)
         origin.append(
-            f"The rate is fitted to {capacity.name}, which peaks at {peak_bps / 1e6:.3g} Mb/s."
+            f"The rate is fitted to {capacity.name}, which peaks at {format_rate(peak_bps, 3)}."
         )
     write_profile(Path(options["fit"]), profile, origin)
     return profile, findings

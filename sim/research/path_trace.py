@@ -15,6 +15,7 @@ import numpy as np
 from meshd.base.intake.columns import UnreadColumns
 from meshd.base.intake.no_readings import SkippedRows, doubtful_values
 from meshd.base.intake.tables import read_table
+from meshd.base.units import rate_as_number
 from meshd.host.adapters.user_files import read_user_text, warn_once
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile, one_way_loss
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
@@ -243,7 +244,9 @@ def read_trace(path: Path) -> PathTrace:
     with reading("bad-path-trace", path):
         for row in read_table(read_user_text(path), lambda header: set(_BOUNDS) <= set(header)):
             with skipped.row(f"line {row.line}"):
-                cells = cells_of(row)
+                cells = dict(cells_of(row))
+                if isinstance(rate := rate_as_number(cells["RATE_MBPS"], 1e6), float):
+                    cells["RATE_MBPS"] = str(rate)
                 unread.add(row, _BOUNDS)
                 rows[count] = [
                     parse_number(cells[n], n.lower(), *ends) for n, ends in _BOUNDS.items()

@@ -24,7 +24,7 @@ from meshd.base.intake.documents import (
     key_lines,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault, fields_of, shape_faults
+from meshd.base.intake.key_faults import KeyFault, fields_of, shape_faults, with_rates_as_numbers
 from meshd.base.intake.places import is_station_file
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.craft_files import read_craft_file
@@ -529,6 +529,7 @@ def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
 
 def _convert(data: dict[str, Any], kind: Any) -> Any:
     """Convert data to the type `kind`, or raise a `ScenarioError` with every key that is wrong."""
+    data = with_rates_as_numbers(data, kind)
     if faults := shape_faults(data, kind):
         raise ScenarioError.from_faults([with_size_advice(fault) for fault in faults])
     return msgspec.convert(data, kind)

@@ -142,8 +142,9 @@ def _value(kind: types.Type, key: str) -> str:
             return f"list: {_value(item, key)}"
         case types.IntType(ge=int(low), le=int(high)) if key.endswith("_bytes"):
             return f"number of bytes, {low} to {with_units(high, 'bytes')}"
+        case types.FloatType(ge=low, le=high) if key.endswith("_bps"):
+            bounds = f", {low} to {high:g}" if high else " above 0"
+            return f'rate such as `"2Mb/s"`, or number{bounds}'
         case types.FloatType(ge=low, lt=high) if high is not None:
             return f"number, {low} to below {high}"
-        case types.FloatType(ge=low, le=float(high)) if high > 1e9:
-            return f"number, {low} to {high:g}"
     return describe(kind)

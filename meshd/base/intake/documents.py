@@ -17,7 +17,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from meshd.base.escaping import for_comment
-from meshd.base.intake.key_faults import KeyFault, KeyPath, dotted, shape_faults
+from meshd.base.intake.key_faults import (
+    KeyFault,
+    KeyPath,
+    dotted,
+    shape_faults,
+    with_rates_as_numbers,
+)
 
 FAULTS_MAX = 50
 """Maximum number of errors listed for one document."""
@@ -71,8 +77,9 @@ class ParsedDocument:
         Raises:
             DocumentError: If any key is unknown, is missing or has an invalid value.
         """
-        self.check(shape_faults(self.data, kind))
-        return msgspec.convert(self.data, kind)
+        data = with_rates_as_numbers(self.data, kind)
+        self.check(shape_faults(data, kind))
+        return msgspec.convert(data, kind)
 
     def check(self, faults: Iterable[KeyFault]) -> None:
         """Raise a `DocumentError` that lists the faults, if there are any."""

@@ -1,7 +1,8 @@
 """Finds every key of a document that is unknown, is missing or has a value of the wrong type.
 
 msgspec decides what is valid, but stops at the first error. `shape_faults` therefore descends into
-each value that msgspec refuses, and asks again about its parts.
+each value that msgspec refuses, and asks again about its parts. `with_rates_as_numbers` comes
+first, and follows the same types to the keys that take a data rate.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, Union, get_ar
 import msgspec
 
 from meshd.base.names import LISTED_MAX, did_you_mean, nearest
+from meshd.base.units import rate_as_number, rate_key_unit
 
 KeyPath: TypeAlias = tuple[str | int, ...]
 """The path to a value in a document, as keys and list indices: `("stages", "map", "inputs", 2)`."""
@@ -54,6 +56,24 @@ def dotted(place: KeyPath) -> str:
 def shape_faults(data: Any, kind: Any, *, strict: bool = True) -> list[KeyFault]:
     """Return every fault that prevents `msgspec.convert(data, kind, strict=strict)`."""
     return _faults(data, kind, (), (), strict)
+
+
+def with_rates_as_numbers(data: Any, kind: Any) -> Any:
+    """Return data for the type `kind`, with each rate such as "2Mb/s" in the unit of its key.
+
+    Only the fields of records are converted, so a table with the user's own keys stays as it is.
+    """
+    if isinstance(data, list | tuple) and _item_records(kind, tuple):
+        return [with_rates_as_numbers(item, inner) for _, item, inner in _items(data, kind)]
+    for record in _records(kind) if isinstance(data, dict) else ():
+        config = record.__struct_config__
+        if data.get(config.tag_field, config.tag) == config.tag:
+            return data | {
+                key: with_rates_as_numbers(rate_as_number(data[key], rate_key_unit(key)), each.type)
+                for key, each in fields_of(record).items()
+                if key in data
+            }
+    return data
 
 
 class _Table(NamedTuple):
@@ -145,6 +165,8 @@ def _value_fault(value: Any, kind: Any, place: KeyPath, error: str) -> KeyFault:
         reason = _not_among(value, choices)
     elif isinstance(value, str) and any(descriptions):
         reason = f"{value!r} is not {next(filter(None, descriptions))}"
+    elif "got `str`" in reason and place and rate_key_unit(place[-1]):
+        reason = f'{value!r} is not a rate; write one such as "2Mb/s", or a number without quotes'
     elif _records(kind) and isinstance(value, dict):
         # The record's own check failed. Its message begins with the key that it is about.
         keys = [word for word in re.findall(r"\w+", error) if word in value]

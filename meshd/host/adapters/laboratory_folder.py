@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-from meshd.base.units import spell_duration
+from meshd.base.units import format_rate, spell_duration
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -79,7 +79,7 @@ class InjectedFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.delay_ns is not None:
             values.append(f"delay {spell_duration(self.delay_ns)}")
         if self.rate_bps is not None:
-            values.append(f"rate {self.rate_bps / 1e6:g} Mb/s")
+            values.append(f"rate {format_rate(self.rate_bps)}")
         if not values:
             return "cut"
         slowed = f"slowed ({', '.join(values)})"

@@ -17,6 +17,7 @@ import msgspec
 
 from meshd.base.intake.functions import UserFunction, is_function_name
 from meshd.base.names import did_you_mean
+from meshd.base.units import rate_as_number, rate_key_unit
 from meshd.orbits.contacts.intervals import REACQUISITION_NS
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sky import Sky
@@ -439,13 +440,15 @@ def rules_of(texts: Iterable[str]) -> dict[str, Any]:
             continue
         if name not in types:
             raise InputError("bad-policy", _no_rule(name, types))
+        unit_bps = rate_key_unit(name)
         try:
             kind = str if name in ("isl", "routing") and is_function_name(value) else types[name]
-            rules[name] = msgspec.convert(value, kind, strict=False)
+            rules[name] = msgspec.convert(rate_as_number(value, unit_bps), kind, strict=False)
         except msgspec.ValidationError as error:
             known = get_args(types[name]) if name in ("isl", "routing") else ()
             choices = f"; there are {', '.join(known)}, FILE.py:FUNCTION" if known else ""
-            raise InputError("bad-policy", f"{text!r}: {error}{choices}") from None
+            advice = "; write a rate such as 2Mb/s or 2e6" if unit_bps else choices
+            raise InputError("bad-policy", f"{text!r}: {error}{advice}") from None
     return rules
 
 

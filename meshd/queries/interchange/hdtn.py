@@ -18,6 +18,7 @@ from typing import Annotated, Any, TypeAlias
 
 import msgspec
 
+from meshd.base.units import rate_as_number
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
@@ -29,12 +30,16 @@ from meshd.queries.interchange.imported import (
     ListedContacts,
     Notation,
     first_few,
+    first_refusals,
     nodes_of,
     one_way_cautions,
     plan_of_directed,
 )
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
+
+_RATE_UNITS = {"rateBitsPerSec": 1.0, "rate": 1e6}
+"""The keys of a contact that take a rate, each with the bits per second in its unit."""
 
 CONTACTS_MAX = 1_000_000
 """Maximum number of contacts in an imported plan."""
@@ -135,7 +140,9 @@ def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
     else:
         notation = Notation(nodes_of(contacts), zero, "dated" if file.epoch else "undated")
         plan = replace(plan, start=zero)
-    return ImportedPlan(plan, notation, tuple(refused), cautions)
+    ends = (_ends(file.contacts[number - 1]) for number in sorted(reasons))
+    by_node = first_refusals(zip(refused, ends, strict=True), file.names)
+    return ImportedPlan(plan, notation, tuple(refused), cautions, by_node)
 
 
 def hdtn_contacts(text: str, reference: Instant) -> ListedContacts:
@@ -166,6 +173,11 @@ def _refusals(reasons: dict[int, str]) -> list[RejectedEntry]:
     ]
 
 
+def _ends(item: Any) -> list[object]:
+    """Return the nodes that an entry of `contacts` names, even if it is invalid."""
+    return [item[key] for key in ("source", "dest") if isinstance(item, dict) and key in item]
+
+
 def _zero(file: _File, entries: dict[int, _Contact], reference: Instant) -> tuple[Instant, bool]:
     """Return the whole second from which a plan's times count, and whether they are Unix times."""
     is_unix = all(each.start_time >= UNIX_FROM_S for each in entries.values())
@@ -181,6 +193,9 @@ def _ns(seconds: float) -> Duration:
 def _entries(items: list[Any], reasons: dict[int, str]) -> Iterator[tuple[int, _Contact]]:
     """Yield the valid contacts with their positions, from 1, and note why others are not."""
     for number, item in enumerate(items, start=1):
+        for key, unit_bps in _RATE_UNITS.items():
+            if isinstance(item, dict) and key in item:
+                item[key] = rate_as_number(item[key], unit_bps)
         try:
             contact = msgspec.convert(item, _Contact, strict=False)
         except msgspec.ValidationError as error:

@@ -10,15 +10,16 @@ from __future__ import annotations
 import hashlib
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 
-from meshd.base.names import some_names
+from meshd.base.names import fold, some_names
 from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, LightTime, PlanHeader, assemble
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.sky import Kind
+from protocols.errors import NotFound
 from protocols.types import Duration, Instant
 
 LIGHT_MAX_S = 10_000_000
@@ -76,6 +77,36 @@ class ImportedPlan:
     notation: Notation
     refused: tuple[RejectedEntry, ...]
     cautions: tuple[str, ...] = ()
+    refusal_by_node: Mapping[str, RejectedEntry] = field(default_factory=dict)
+    """The first refused contact of each node, by the node's folded name."""
+
+    def site_name(self, name: str) -> str:
+        """Return the plan's spelling of a node's name.
+
+        Raises:
+            NotFound: "unknown-site" if the plan lacks the node. If that is because its contacts
+                were refused, the message gives the reason for the first.
+        """
+        try:
+            return self.plan.names[self.plan.index_of(name)]
+        except NotFound:
+            if (first := self.refusal_by_node.get(fold(name))) is None:
+                raise
+        where = f"line {first.line}" if first.line else first.name
+        message = f"all contacts of node {name!r} were refused; {where}: {first.reason}"
+        raise NotFound("unknown-site", message)
+
+
+def first_refusals(
+    refused: Iterable[tuple[RejectedEntry, Iterable[object]]], names: Mapping[int, str]
+) -> dict[str, RejectedEntry]:
+    """Return `ImportedPlan.refusal_by_node`, given each refused contact and its ends as written."""
+    name_of = {str(node): name for node, name in names.items()}
+    first: dict[str, RejectedEntry] = {}
+    for entry, ends in refused:
+        for node in map(str, ends):
+            first.setdefault(fold(name_of.get(node, node)), entry)
+    return first
 
 
 def plan_of_directed(

@@ -23,6 +23,7 @@ from typing import NamedTuple, TypeAlias
 from meshd.base.escaping import for_plan, from_plan
 from meshd.base.intake.text import describe, plain_blanks, plain_exponents
 from meshd.base.names import nearest
+from meshd.base.units import rate_as_number
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
@@ -40,6 +41,7 @@ from meshd.queries.interchange.imported import (
     ListedContacts,
     Notation,
     first_few,
+    first_refusals,
     joined_spans,
     nodes_of,
     one_way_cautions,
@@ -146,7 +148,8 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
             "ION applies a range with the higher node first to one direction, "
             f"but meshd applies it to both: lines {lines}",
         )
-    return ImportedPlan(plan, read.notation(nodes_of(pieces), plan.start), tuple(refused), warnings)
+    notation = read.notation(nodes_of(pieces), plan.start)
+    return ImportedPlan(plan, notation, tuple(refused), warnings, read.refusal_by_node())
 
 
 def ion_contacts(text: str, reference: Instant) -> ListedContacts:
@@ -188,6 +191,8 @@ class _Commands:
     """The parts of joined ranges, from the comments that `write_ion` writes."""
     names: dict[int, str] = field(default_factory=dict)
     refused: list[RejectedEntry] = field(default_factory=list)
+    invalid_ends: dict[int, Sequence[object]] = field(default_factory=dict)
+    """The nodes that each invalid contact names, by its line."""
     notes: dict[str, list[str]] = field(default_factory=dict)
     """The numbers of the lines that each warning concerns."""
     unscheduled: list[str] = field(default_factory=list)
@@ -233,6 +238,14 @@ class _Commands:
         zero = min([start, *self.zeros]) // SECOND * SECOND
         return Notation(nodes, zero, "dated" if self.zeros else "absolute")
 
+    def refusal_by_node(self) -> dict[str, RejectedEntry]:
+        """Return the first contact of each node that is in `refused`."""
+        valid = {row.line: pair for pair, rows in self.contacts.items() for row in rows}
+        ends: dict[int, Sequence[object]] = {**self.invalid_ends, **valid}
+        return first_refusals(
+            ((each, ends.get(each.line, ())) for each in self.refused), self.names
+        )
+
     def add(self, number: int, line: str) -> None:
         """Parse one line. An invalid line is added to `refused`, but an invalid `@` line raises."""
         words = line.partition("#")[0].split()
@@ -250,6 +263,8 @@ class _Commands:
             if line.startswith("@"):
                 message = f"line {number}: {reason}; all later relative times count from this line"
                 raise InputError("bad-line", message) from None
+            if words[1:2] == ["contact"]:
+                self.invalid_ends[number] = words[4:6]
             self.refused.append(
                 RejectedEntry(number, " ".join(words[:6])[:100], "bad-line", reason)
             )
@@ -272,6 +287,7 @@ class _Commands:
         elif _unscheduled(words[2:]):
             self.unscheduled.append(str(number))
         else:
+            words = _with_rate_in_bytes(words)
             row = _row(words[2:], self.reference, number)
             if not row.value:
                 raise InputError("bad-line", "the rate must be greater than 0")
@@ -286,6 +302,13 @@ class _Commands:
     def _note_if(self, applies: bool, note: str, number: int) -> None:
         if applies:
             self.notes.setdefault(note, []).append(str(number))
+
+
+def _with_rate_in_bytes(words: list[str]) -> list[str]:
+    """Return the words of a contact, with a rate such as `2Mb/s` or `2 Mb/s` in ION's bytes/s."""
+    end = 8 if len(words) > 7 and words[7][0].isalpha() else 7
+    rate = rate_as_number(" ".join(words[6:end]).strip('"'), 8)
+    return [*words[:6], str(rate), *words[end:]] if isinstance(rate, float) else words
 
 
 def _confidence(word: str) -> float:

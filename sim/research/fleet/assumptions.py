@@ -17,6 +17,7 @@ from meshd.base.intake.documents import (
 )
 from meshd.base.intake.key_faults import KeyFault
 from meshd.base.names import did_you_mean
+from meshd.base.units import rate_as_number, rate_key_unit
 from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.places import point_of
 from meshd.scheduler.power.spacecraft import SPACECRAFT
@@ -210,10 +211,15 @@ def _faults(data: dict[str, Any]) -> Iterator[KeyFault]:
 def _entries(data: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     for table, values in data.items():
         if isinstance(values, dict) and (values or table in _ROWS):
-            for name, value in values.items():  # TOML has dates without quotes.
-                yield f"{table}.{name}", value.isoformat() if type(value) is date else value
+            for name, value in values.items():
+                yield f"{table}.{name}", _normalised(name, value)
         else:
-            yield table, values.isoformat() if type(values) is date else values
+            yield table, _normalised(table, values)
+
+
+def _normalised(key: str, value: Any) -> Any:
+    """Return a TOML date as text, a rate such as "2Mb/s" as a number, or else the value itself."""
+    return value.isoformat() if type(value) is date else rate_as_number(value, rate_key_unit(key))
 
 
 def with_value(

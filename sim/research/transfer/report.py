@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from meshd.base.units import format_rate
 from meshd.cli.output import format_duration
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.types import SECOND, Instant
@@ -62,7 +63,7 @@ def describe_limit(
     used = f"of which up to {paths} carry" if bottleneck.links > paths else "which carry"
     text = (
         f"{subject} {name}: in contact {bottleneck.contact_share:.1%} of the time, with "
-        f"{bottleneck.links:.1f} links on average, {used} {bottleneck.rate_bps / 1e9:,.4g} Gb/s"
+        f"{bottleneck.links:.1f} links on average, {used} {format_rate(bottleneck.rate_bps, 4)}"
     )
     return {"kind": kind, "site": name, "text": text}
 
