@@ -18,14 +18,18 @@ from meshd.base.intake.documents import (
     edit_toml,
 )
 from meshd.base.intake.functions import is_function_name
-from meshd.base.intake.places import is_station_file, point_with_map_file, split_places
+from meshd.base.intake.places import point_with_map_file, split_places
 from meshd.cli.output import Home, Json, print_table
 from meshd.host.adapters.address import split_address, validate_address
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
-from meshd.host.adapters.user_files import read_user_function, read_user_settings
+from meshd.host.adapters.user_files import (
+    names_station_file,
+    read_user_function,
+    read_user_settings,
+)
 from meshd.host.config import (
     FILE,
     LISTS,
@@ -238,7 +242,7 @@ def _absolute_place(place: str) -> str:
     """Return a place with an absolute path if it is a station file or names an obstruction map."""
     if point := point_with_map_file(place):
         return str(point._replace(obstruction_map=_absolute(point.map_file)))
-    return _absolute(place) if is_station_file(place) else place
+    return _absolute(place) if names_station_file(place) else place
 
 
 def _absolute_rule(rule: str) -> str:

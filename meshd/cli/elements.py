@@ -77,7 +77,7 @@ NewStations = Annotated[
     typer.Option(
         "--stations",
         help="Ground stations to add or move: city names, a point as NAME=LAT,LON,METRES, or a "
-        "CSV file. Can be repeated.",
+        "CSV or GeoJSON file. Can be repeated.",
     ),
 ]
 Closed = Annotated[

@@ -71,7 +71,7 @@ Stations: TypeAlias = Annotated[
     typer.Option(
         "--stations",
         help="Ground stations: comma-separated city names, a point as NAME=LAT,LON,METRES, or a "
-        "CSV file. Can be repeated.",
+        "CSV or GeoJSON file. Can be repeated.",
     ),
 ]
 LinkRules: TypeAlias = Annotated[

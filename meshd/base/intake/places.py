@@ -8,14 +8,21 @@ height such as `Esrange=67.88N,21.07E,340`. Coordinates may be followed by an ob
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 from unicodedata import normalize
 
 from meshd.base.intake.columns import UnreadColumns, is_unit_column, unit_beside
 from meshd.base.intake.coordinates import decimal_degrees, find_coordinates
 from meshd.base.intake.no_readings import is_sentinel
-from meshd.base.intake.tables import DELIMITERS, AmbiguousNumber, TableRow, read_table, split_row
+from meshd.base.intake.tables import (
+    DELIMITERS,
+    AmbiguousNumber,
+    TableRow,
+    column_names,
+    read_table,
+    split_row,
+)
 from meshd.base.intake.text import plain_blanks
 from protocols.errors import InputError
 
@@ -29,6 +36,13 @@ _NUMBER = re.compile(
 
 _FORM = "write LATITUDE,LONGITUDE or NAME=LATITUDE,LONGITUDE,METRES, and put ; between places"
 """The syntax hint that is appended to errors about a malformed place."""
+
+_FILE_ENDING = re.compile(
+    r"(\.([ct]sv|txt|dat|(geo|topo|nd)?jsonl?|km[lz]|gpx|gpkg|shp|xls[xm]?|ods|parquet|xml|toml"
+    r"|ya?ml|[gx]z|bz2|zip)|[/\\][^/\\=]*\.[a-z]+)$",
+    re.I,
+)
+"""Pattern for the end of a file's name. A slash alone may be part of a name, as in `SL-8 R/B`."""
 
 _COLUMNS = (
     r"((GROUND_)?STATION_|SITE_)?NAME|(GROUND_)?STATION|SITE|CITY|LOCATION|ANTENNA|PLACE",
@@ -85,7 +99,7 @@ def split_places(lists: Iterable[str] | None) -> list[str]:
 
 def is_station_file(place: str) -> bool:
     """Return whether a place is the path of a station file, judging by its suffix or prefix."""
-    has_ending = place.lower().endswith((".csv", ".tsv", ".txt", ".gz", ".zip"))
+    has_ending = bool(_FILE_ENDING.search(place)) and not re.search(",.*@", place)  # not a map
     return has_ending or place.startswith(("/", "./", "../", "~"))
 
 
@@ -144,6 +158,39 @@ def parse_station_table(text: str, warn: Callable[[str], None]) -> list[Point]:
             raise InputError("bad-station", f"line {row.line - added}: {error.message}") from None
     if not points:
         raise InputError("bad-station", "the table has a header but no stations")
+    warn_of_doubts(points, unread, warn)
+    return points
+
+
+def point_with_properties(
+    words: list[str], properties: Mapping[str, str], fallback_name: str, unread: UnreadColumns
+) -> Point:
+    """Return a point of a map, whose properties are read like the columns of a station table.
+
+    Args:
+        words: The latitude, the longitude and optionally a height, which overrides a property's.
+        properties: The values that are not empty, by their keys as written.
+        fallback_name: The name of the point if no property gives one.
+        unread: Collects the properties that are not used.
+    """
+    header = column_names(list(properties))
+    values = list(properties.values())
+    cells = dict(zip(header, values, strict=True))
+    row = TableRow(0, cells, "", dict(zip(header, properties, strict=True)), header, values)
+    name, height, map_column = _find_columns(header)
+    name = name or next((key for key in ("TITLE", "LABEL", "ID") if key in cells), "")
+    point = _point(cells[name] if name else fallback_name, words)
+    used = [name, map_column]
+    if height and not point.height_m:  # Many tools write 0 for a height that they do not know.
+        metres, unit_column = _height_unit(row, height)
+        point = point._replace(height_m=round(_coordinate(cells[height], "M") * metres, 6))
+        used += [height, unit_column]
+    unread.add(row, used)
+    return point._replace(obstruction_map=cells[map_column] if map_column else "")
+
+
+def warn_of_doubts(points: list[Point], unread: UnreadColumns, warn: Callable[[str], None]) -> None:
+    """Warn of a station file's unread columns, and of heights that may stand for "unknown"."""
     for note in unread.notes():
         warn(note)
     if doubtful := [
@@ -151,7 +198,6 @@ def parse_station_table(text: str, warn: Callable[[str], None]) -> list[Point]:
     ]:
         height = f"the height of {doubtful[0].name} is taken as {doubtful[0].height_m:g} m"
         warn(f"{height}; if that means unknown, leave such cells empty")
-    return points
 
 
 def _find_columns(header: Iterable[str]) -> list[str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
 from pathlib import Path
@@ -113,18 +114,47 @@ def expand_station_files(places: Iterable[str], folder: Path = Path()) -> Iterat
         if point := point_with_map_file(place):
             yield _with_embedded_map(point, folder)
             continue
-        if not is_station_file(place):
+        if not names_station_file(place, folder):
+            if is_file(folder / place):
+                warn_once(f"{place} is taken as a name: to read the file, write ./{place}")
             yield place
             continue
         path = folder / Path(place).expanduser()
         text = plain_exponents(read_user_text(path, SETTINGS_BYTES_MAX))
         try:
-            points = parse_station_table(text, partial(warn_once, path=path))
+            points = _parse_stations(text, path)
             yield from (_with_embedded_map(each, path.parent) for each in points)
         except InputError as error:
-            form = "; the expected columns are name, latitude_deg, longitude_deg and altitude_m"
+            form = (
+                "; give GeoJSON points or a CSV table, in which "
+                "the expected columns are name, latitude_deg, longitude_deg and altitude_m"
+            )
             advice = form * error.message.startswith("no row")
             raise InputError(error.code, f"{place}: {error.message}{advice}") from None
+
+
+def is_file(path: Path) -> bool:
+    """Return whether a file exists. Unlike `Path.is_file`, this accepts a name that is too long."""
+    try:
+        return path.expanduser().is_file()
+    except (OSError, RuntimeError):  # The latter means that `~user` is unknown.
+        return False
+
+
+def names_station_file(place: str, folder: Path = Path()) -> bool:
+    """Return whether a place looks like a file, or has a dot or a slash and is an existing file."""
+    may_be_path = "." in place or "/" in place
+    return is_station_file(place) or (may_be_path and is_file(folder / place))
+
+
+def _parse_stations(text: str, path: Path) -> list[Point]:
+    """Parse GeoJSON or a table, judging by the content."""
+    warn = partial(warn_once, path=path)
+    if not re.match(r"[\s\[]*\{", text):
+        return parse_station_table(text, warn)
+    from meshd.orbits.sky.formats.geojson import parse_geojson_stations  # imports NumPy
+
+    return parse_geojson_stations(plain_blanks_outside_quotes(text), warn)
 
 
 def _with_embedded_map(point: Point, folder: Path) -> str:

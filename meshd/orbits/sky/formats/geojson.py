@@ -1,4 +1,4 @@
-"""Reads the polygons of a GeoJSON document (RFC 7946) as one outline.
+"""Reads a GeoJSON document (RFC 7946): its polygons as one outline, or its points as stations.
 
 Real files break the RFC in well-known ways, which are accepted: rings may run in either direction
 or lack their closing vertex, cross the date line without being cut there, or circle a pole. An
@@ -16,6 +16,9 @@ from typing import Any
 
 import numpy as np
 
+from meshd.base.intake.columns import UnreadColumns
+from meshd.base.intake.places import Point, point_with_properties, warn_of_doubts
+from meshd.base.intake.text import plain_blanks
 from meshd.orbits.sky.outline import BORDER_DEG_MAX, PER_DEGREE, decode_outline, encode_outline
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from meshd.orbits.sky.timescale import FloatArray, IntArray
@@ -73,12 +76,84 @@ def parse_geojson(
     return outline
 
 
-def _polygons_in(item: Any) -> Iterator[list[Any]]:
-    """Yield the rings of each polygon in a GeoJSON object, and [] for each missing geometry."""
+def parse_geojson_stations(text: str, warn: Callable[[str], None]) -> list[Point]:
+    """Return the points of a GeoJSON document. Several points of one feature are numbered.
+
+    Raises:
+        InputError: "bad-station" if the document is invalid, or has another geometry or no point.
+    """
+    points: list[Point] = []
+    unread = UnreadColumns()
+    skipped = []
+    where = ""
+    try:
+        document = json.loads(text)
+        features = [document]
+        if _kind_of(document, "Point") == "FeatureCollection":
+            features = _list(document.get("features"), "features")
+        for number, feature in enumerate(features, 1):
+            where = f"feature {number}: "
+            points += (found := list(_stations_in(feature, unread)))
+            if not found:
+                skipped.append(number)
+    except (ValueError, RecursionError) as error:
+        raise InputError("bad-station", f"it is not valid JSON: {error}") from None
+    except InputError as error:
+        advice = "" if where else "; stations must be GeoJSON points or a CSV table"
+        raise InputError("bad-station", f"{where}{error.message}{advice}") from None
+    if not points:
+        raise InputError("bad-station", "it contains no point")
+    if skipped:
+        warn(f"skipped features without a geometry: {len(skipped):,}, first feature {skipped[0]}")
+    warn_of_doubts(points, unread, warn)
+    return points
+
+
+def _stations_in(feature: Any, unread: UnreadColumns) -> Iterator[Point]:
+    positions = list(_positions_in(feature))
+    given = feature.get("properties") or {}
+    if not isinstance(given, dict):
+        raise InputError("bad-station", "its properties must be an object")
+    properties = {key: text for key, value in given.items() if (text := _text_of(value))}
+    for number, position in enumerate(positions, 1):
+        longitude, latitude = _pair_in(position)
+        words = [str(each) for each in (latitude, longitude, *position[2:3]) if each is not None]
+        point = point_with_properties(words, properties, _text_of(feature.get("id")), unread)
+        yield point._replace(name=f"{point.name}-{number}") if len(positions) > 1 else point
+
+
+def _text_of(value: Any) -> str:
+    return "" if value is None else " ".join(plain_blanks(str(value)).split())
+
+
+def _positions_in(item: Any) -> Iterator[Any]:
+    """Yield the position of each point in a feature or a geometry."""
+    kind = _kind_of(item, "Point")
+    if kind == "Feature":
+        if item.get("geometry") is not None:
+            yield from _positions_in(item["geometry"])
+    elif kind == "GeometryCollection":
+        for member in _list(item.get("geometries"), "geometries"):
+            yield from _positions_in(member)
+    elif kind not in ("Point", "MultiPoint"):
+        raise InputError("bad-station", f"it is a {kind[:40]!r}; use only Point and MultiPoint")
+    elif coordinates := _list(item.get("coordinates"), "coordinates"):
+        yield from [coordinates] if kind == "Point" else coordinates
+
+
+def _kind_of(item: Any, example: str) -> str:
+    """Return the type of a GeoJSON object, after checking its reference system."""
     kind = item.get("type") if isinstance(item, dict) else None
     if not isinstance(kind, str):
-        raise InputError("bad-region", 'expected a GeoJSON object with a "type", such as "Polygon"')
+        message = f'expected a GeoJSON object with a "type", such as "{example}"'
+        raise InputError("bad-region", message)
     _check_reference_system(item.get("crs"))
+    return kind
+
+
+def _polygons_in(item: Any) -> Iterator[list[Any]]:
+    """Yield the rings of each polygon in a GeoJSON object, and [] for each missing geometry."""
+    kind = _kind_of(item, "Polygon")
     if kind in _MEMBERS:
         for member in _list(item.get(_MEMBERS[kind]), _MEMBERS[kind]):
             yield from _polygons_in(member)
@@ -111,16 +186,21 @@ def _list(value: Any, what: str) -> list[Any]:
     return value
 
 
+def _pair_in(position: Any) -> list[float]:
+    """Validate a position, and return its longitude and latitude."""
+    pair = _list(position, "a position")[:2]
+    if len(pair) < 2 or not all(type(number) in (int, float) for number in pair):
+        raise InputError("bad-region", f"{str(position)[:60]} is not [longitude, latitude]")
+    if not (abs(pair[0]) <= 360.0001 and abs(pair[1]) <= 90.0001):
+        message = f"{str(pair)[:60]} is out of range; write [longitude, latitude] in degrees"
+        raise InputError("bad-region", message)
+    return pair
+
+
 def _vertices(ring: Any) -> FloatArray:
     """Validate a ring's positions, and return its distinct vertices without their heights."""
-    for position in _list(ring, "a ring"):
-        pair = _list(position, "a position")[:2]
-        if len(pair) < 2 or not all(type(number) in (int, float) for number in pair):
-            raise InputError("bad-region", f"{str(position)[:60]} is not [longitude, latitude]")
-        if not (abs(pair[0]) <= 360.0001 and abs(pair[1]) <= 90.0001):
-            message = f"{str(pair)[:60]} is out of range; write [longitude, latitude] in degrees"
-            raise InputError("bad-region", message)
-    vertices = np.array([position[:2] for position in ring], np.float64).reshape(-1, 2)
+    pairs = [_pair_in(position) for position in _list(ring, "a ring")]
+    vertices = np.array(pairs, np.float64).reshape(-1, 2)
     vertices = np.rint(vertices * PER_DEGREE)
     is_new = (vertices != np.roll(vertices, 1, axis=0)).any(axis=1)
     if len({tuple(position[:2]) for position in ring}) < 3:
