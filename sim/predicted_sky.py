@@ -31,12 +31,14 @@ from meshd.queries.answer import (
     parse_period,
     plan_links,
 )
+from meshd.queries.predictor import Predictor
 from meshd.queries.query import RouteQuery
 from meshd.queries.snapshots import POSSIBLE_SETTINGS, lattice_links, possible_links, sites_within
 from protocols.errors import InputError
-from protocols.types import MICROSECOND, SECOND, Instant
+from protocols.types import MICROSECOND, SECOND, Duration, Instant
+from sim.drivers.station_arguments import Stations, station_texts
 from sim.scenario.function_objects import FunctionObject, raising_failures
-from sim.scenario.times import RunTime, TimeSpan, datetime_ns, span_ns
+from sim.scenario.times import RunTime, TimeSpan, datetime_ns, from_numpy, span_ns, unix_instant
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -65,12 +67,13 @@ class PredictedSky:
         graph = sky.graph(at=60)
 
     Each method's `at` is a number of seconds or a `timedelta` after `start`, a `datetime` with a
-    zone, or text such as "20m". The default is `start`. Invalid arguments raise `InputError`, and
-    unknown names `NotFound`.
+    zone, a Unix time, or text such as "20m". The default is `start`. Invalid arguments raise
+    `InputError`, and unknown names `NotFound`. A sky can be pickled, as a process pool requires.
 
     Args:
         constellation: A preset or a constellation code, as for `--constellation`.
-        stations: Cities, coordinates or files of stations, as for `--stations`.
+        stations: Cities, coordinates or files of stations, as for `--stations`. Coordinates
+            may also be numbers, as in `{"Esrange": (67.88, 21.07)}`.
         link: The settings of `--link`, as a dictionary or as "KEY=VALUE" texts. In a
             dictionary, `isl` and `routing` may be functions.
         catalog: Files of orbital elements or ephemerides, instead of `constellation`.
@@ -81,7 +84,7 @@ class PredictedSky:
     def __init__(
         self,
         constellation: str | None = None,
-        stations: Texts = (),
+        stations: Stations = (),
         link: Mapping[str, Any] | Texts = (),
         *,
         catalog: Texts = (),
@@ -100,7 +103,7 @@ class PredictedSky:
             functions=functions,
             unchecked=POSSIBLE_SETTINGS,
         )
-        context = source.open(_texts(stations), allow_lattice=True)
+        context = source.open(station_texts(stations), allow_lattice=True)
         zero = _instant_of(start, context.now)
         warnings = context.report_source(zero, SECOND)["warnings"]
         self._attach(context, zero - zero % MICROSECOND, warnings)
@@ -113,7 +116,10 @@ class PredictedSky:
         self._zero = zero
         self._warnings = list(warnings)
         self._checked_days = {0}
-        self._predictor = lru_cache(1)(context.predictor)
+
+    def __getstate__(self) -> dict[str, Any]:
+        caches = ("_predictor", "_lattice")
+        return {name: value for name, value in vars(self).items() if name not in caches}
 
     def __repr__(self) -> str:
         sizes = f"satellites: {self.n_satellites:,}, stations: {len(self.stations):,}"
@@ -269,6 +275,10 @@ class PredictedSky:
         return RouteAnswer(*(answer[field.name.rstrip("_")] for field in fields(RouteAnswer)))
 
     @cached_property
+    def _predictor(self) -> Callable[[Instant, Duration], Predictor]:
+        return lru_cache(1)(self._context.predictor)
+
+    @cached_property
     def _lattice(self) -> Lattice:
         return self._context.lattice()
 
@@ -311,14 +321,15 @@ class RunSky(PredictedSky):
         assert sky is not None
         kind = LatticeContext if topology.lattice else OfflineContext
         self._attach(kind((), now, LoadedSky(sky), topology.policy), start, topology.warnings)
-        self._topology = topology
+        self._periods = topology.true_sky.periods if topology.true_sky else [(0, sky)]
 
     def _instant(self, at: When) -> Instant:
         return self._context.now if at is None else super()._instant(at)
 
     def _check_covers(self, at: Instant) -> None:
         super()._check_covers(at)
-        if self._topology.sky_at(max(at, 0)) is not self._sky:
+        in_effect = next(sky for since, sky in reversed(self._periods) if since <= max(at, 0))
+        if in_effect is not self._sky:
             message = f"another version of the sky is in effect at {format_time(at)}"
             raise InputError("bad-time", f"{message}: read `sky` when the run is at that time")
 
@@ -353,4 +364,8 @@ def _instant_of(at: When, zero: Instant) -> Instant:
         return zero
     if isinstance(at, str) and (at.startswith("+") or "-" in at):
         return parse_time(at, zero)
-    return datetime_ns(at) if isinstance(at, datetime) else zero + span_ns(at)
+    if isinstance(at, np.datetime64):  # A contact's bounds need the nanoseconds too.
+        return datetime_ns(from_numpy(at)) + span_ns(at - np.datetime64(at, "us"))
+    if isinstance(at, datetime):
+        return datetime_ns(at)
+    return unix_instant(at) or zero + span_ns(at)

@@ -29,6 +29,9 @@ POSSIBLE_SETTINGS = (
 )
 """The laser settings that `possible_links` uses, even under a policy that selects no pairs."""
 
+_COUNTED_AT_ONCE = 256
+"""Number of satellites whose neighbours are counted between two checks of the limit on pairs."""
+
 
 def lattice_links(lattice: Lattice, at: Instant, sites: IntArray) -> OpenLinks:
     """Return the links of a lattice that have an end among some sites."""
@@ -87,10 +90,13 @@ def _pairs_in_range(positions: FloatArray, limits: LinkConstraints) -> tuple[Int
     tangents_km2 = (positions[placed] ** 2).sum(axis=1) - max(limits.grazing_radius_km, 0) ** 2
     reach_km = min(limits.range_max_km, 2 * np.sqrt(tangents_km2.max(initial=0)))
     tree = cKDTree(positions[placed])
-    count = (tree.count_neighbors(tree, reach_km) - placed.size) // 2
-    if count > CONTACTS_MAX:
-        message = f"{count:,} pairs of satellites are in range, and the limit is {CONTACTS_MAX:,}"
-        raise InputError("graph-too-large", f"{message}: set a lower isl_range_max_km")
+    ends = 0
+    for first in range(0, placed.size, _COUNTED_AT_ONCE):
+        batch = tree.data[first : first + _COUNTED_AT_ONCE]
+        ends += tree.query_ball_point(batch, reach_km, return_length=True).sum() - len(batch)
+        if ends > 2 * CONTACTS_MAX:
+            message = f"more than the limit of {CONTACTS_MAX:,} pairs of satellites are in range"
+            raise InputError("graph-too-large", f"{message}: set a lower isl_range_max_km")
     a, b = placed[tree.query_pairs(reach_km, output_type="ndarray")].T
     order = np.lexsort((b, a))
     return a[order], b[order]

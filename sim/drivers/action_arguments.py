@@ -18,7 +18,7 @@ from sim.scenario.actions import ACTIONS, Action, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import action_from_mapping
 from sim.scenario.size_limits import check_job_size
-from sim.scenario.times import TIME_KEYS, time_text
+from sim.scenario.times import TIME_KEYS, from_numpy, time_text
 
 
 def entry_of(
@@ -47,7 +47,7 @@ def entry_of(
             raise ScenarioError(f"{what} has no {key!r}{hint}")
         if in_file[field] in entry:
             raise ScenarioError(f"cannot {word}: `{in_file[field]}` is given twice")
-        is_time = field in TIME_KEYS and isinstance(value, Real | timedelta | datetime)
+        is_time = field in TIME_KEYS and isinstance(from_numpy(value), Real | timedelta | datetime)
         needs_text = is_time and field != "at"  # `_time_of` checks that key.
         entry[in_file[field]] = time_text(field, value, start) if needs_text else plain_value(value)
     return {key: value for key, value in entry.items() if value is not None}
@@ -84,7 +84,7 @@ def _size_limits() -> dict[str, int]:
 def plain_value(value: Any) -> Any:
     """Convert NumPy's values, paths and collections, which scripts compute, to those of a file."""
     if isinstance(value, np.generic | np.ndarray):
-        return value.tolist()
+        return from_numpy(value)
     if isinstance(value, str | PurePath):
         return str(value)
     if isinstance(value, Iterable) and not isinstance(value, Mapping | bytes):

@@ -17,6 +17,7 @@ import numpy as np
 from sim.drivers.scenario_runner import calling_line
 from sim.scenario.actions import ACTIONS
 from sim.scenario.script_actions import SKY_VERSIONS_FLAG
+from sim.scenario.times import from_numpy
 
 CALLS_MAX = 100_000
 """Maximum number of calls that are recorded. A longer run goes on, but cannot be repeated."""
@@ -108,7 +109,7 @@ def _literal(value: Any) -> str:
     """
     match value:
         case np.generic() | np.ndarray() if value.dtype != np.longdouble:
-            return _literal(value.tolist())
+            return _literal(from_numpy(value))
         case None | bool():
             return repr(value)
         case int():

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import reprlib
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, TypeAlias
+
+import numpy as np
 
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.orbits.sky.timescale import format_time
@@ -13,11 +15,14 @@ from sim.scenario.actions import DURATION_FIELDS
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.schema import Scenario
 
-TimeSpan: TypeAlias = float | str | timedelta
-"""A duration: a number of seconds, text such as `90s`, or a `timedelta`."""
+TimeSpan: TypeAlias = float | str | timedelta | np.timedelta64
+"""A duration: a number of seconds, text such as `90s`, or a Python or NumPy `timedelta`."""
 
-RunTime: TypeAlias = TimeSpan | datetime
-"""An instant of a run: the duration since its start, or a `datetime` with a time zone."""
+RunTime: TypeAlias = TimeSpan | datetime | np.datetime64
+"""An instant of a run: the duration since its start, a Unix time, or a `datetime` with a zone."""
+
+_UNIX_TIMES_S = (946_684_800, 2**32)
+"""The range of numbers that are Unix times where an instant is expected: the years 2000 to 2106."""
 
 _INSTANT_KEYS = ("at", "effective", "begin", "finish")
 """The fields of a scenario or an action whose values are times since the start."""
@@ -36,8 +41,42 @@ _OTHER_TABLES = ("parameters", "expect", "labels", "craft", "access", "subset")
 """The tables of a scenario in which one of the `TIME_KEYS` has another meaning."""
 
 
-def span_ns(length: RunTime) -> Duration:
+def from_numpy(value: Any) -> Any:
+    """Convert a NumPy scalar or array to Python's types, and return any other value unchanged.
+
+    Times keep their unit, whereas `tolist` turns some into plain counts. A `datetime64` is in UTC.
+
+    Raises:
+        ScenarioError: If a time is NaT, or its unit has no fixed length.
+    """
+    if not isinstance(value, np.generic | np.ndarray):
+        return value
+    array = np.asarray(value)
+    if array.dtype.kind not in "mM":
+        return value.tolist()
+    if array.ndim:
+        return [from_numpy(each) for each in array]
+    rounded = array.astype(f"{array.dtype.kind}8[us]")
+    plain = rounded.item()
+    if isinstance(plain, datetime):
+        return plain.replace(tzinfo=UTC)
+    unit, _ = np.datetime_data(array.dtype)
+    if isinstance(plain, timedelta) and unit not in ("generic", "Y", "M"):
+        return plain if rounded == array else float(array / np.timedelta64(1, "s"))
+    raise ScenarioError(f"not a time: {value!r}; give a value in a fixed unit, such as 's' or 'D'")
+
+
+def unix_instant(at: RunTime) -> Instant | None:
+    """Return the instant of a number that is a Unix time in seconds, and otherwise None."""
+    number = from_numpy(at)
+    if isinstance(number, int | float) and _UNIX_TIMES_S[0] <= number < _UNIX_TIMES_S[1]:
+        return datetime_ns(datetime.fromtimestamp(number, UTC))
+    return None
+
+
+def span_ns(span: RunTime) -> Duration:
     """Return a duration in nanoseconds, or raise `ScenarioError` if the value is not one."""
+    length = from_numpy(span)
     if isinstance(length, str):
         with at_key(""):
             return parse_duration(length)
@@ -58,8 +97,10 @@ def instant_of(at: RunTime, start: Instant) -> Instant:
     Raises:
         ScenarioError: If the value is no time, or a `datetime` without a zone or before the start.
     """
+    at = from_numpy(at)
     if not isinstance(at, datetime):
-        return start + span_ns(at)
+        unix = unix_instant(at)  # A number such as 1e9, long before the run, stands for "never".
+        return unix if unix and unix >= start else start + span_ns(at)
     instant = datetime_ns(at)
     if instant < start:
         raise ScenarioError(f"{at} is before the scenario's `epoch`, {format_time(start)}")
@@ -92,6 +133,7 @@ def with_times_as_text(data: dict[str, Any]) -> dict[str, Any]:
     def convert(value: Any, key: str, where: str) -> Any:
         if where.startswith("contacts["):  # Elsewhere, these two keys name nodes.
             key = {"from": "begin", "to": "finish"}.get(key, key)
+        is_unix_time = key in _INSTANT_KEYS and (unix_instant(value) or start - 1) >= start
         match value:
             case dict() if key not in _OTHER_TABLES:
                 return {
@@ -101,7 +143,7 @@ def with_times_as_text(data: dict[str, Any]) -> dict[str, Any]:
                 return [convert(each, "", f"{where}[{index}]") for index, each in enumerate(value)]
             case bool():
                 return value
-            case datetime() if data.get("epoch_within"):
+            case _ if data.get("epoch_within") and (is_unix_time or isinstance(value, datetime)):
                 message = "with `epoch_within`, the seed chooses the start: give the time since it"
                 raise ScenarioError(message, where)
             case int() | float() | timedelta() | datetime() if key in TIME_KEYS:

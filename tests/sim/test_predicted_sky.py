@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from itertools import combinations
@@ -11,14 +12,18 @@ from typing import Any
 import networkx as nx
 import numpy as np
 import pytest
+import scipy.spatial
 
 from meshd.host.offline import OfflineSource, offline_routes
 from meshd.orbits.sky.formats.tle import circle_lines
+from meshd.orbits.sky.stations import GroundStation, geodetic
 from meshd.queries import snapshots
 from meshd.queries.answer import route_json
 from meshd.queries.query import RouteQuery
 from protocols.errors import MeshError
 from sim import PredictedSky, Simulation, predicted_sky
+from sim.scenario.times import from_numpy, with_times_as_text
+from tests.orbits.sky.sample_catalog import TLE
 
 NOON = "2026-03-20T12:00:00Z"
 SHELL = "D:2000:55:96/8/1"
@@ -99,7 +104,10 @@ def test_every_planned_link_is_possible(link: dict[str, Any]) -> None:
 def test_all_forms_of_a_time_mean_the_same() -> None:
     sky = sky_with()
     forms = np.int64(60), timedelta(minutes=1), datetime(2026, 3, 20, 12, 1, tzinfo=UTC), "+1m"
-    for at in (*forms, "60s", "2026-03-20T12:01:00Z"):
+    units = [np.timedelta64(1, "m").astype(f"m8[{unit}]") for unit in ("m", "ms", "ns")]
+    instants = np.datetime64("2026-03-20T12:01", "ns"), sky.start.timestamp() + 60
+    assert PredictedSky(SHELL, start=sky.start.timestamp()).start == sky.start
+    for at in (*forms, *units, *instants, "60s", "2026-03-20T12:01:00Z"):
         assert (sky.positions(at) == sky.positions(60.0)).all()
     assert sky.positions(-600)[-1] == pytest.approx(sky.positions()[-1])
     assert sky.positions(frame="inertial")[-1] != pytest.approx(sky.positions()[-1])
@@ -119,6 +127,10 @@ def test_sky_without_links_gives_empty_results() -> None:
         (lambda: sky_with().graph(around="Paris"), "unknown-site"),
         (lambda: sky_with().graph(datetime.fromisoformat("2026-03-20T12:00")), "bad-scenario"),
         (lambda: sky_with().graph(9e9), "bad-time"),
+        (lambda: sky_with().graph(np.timedelta64("NaT", "s")), "bad-scenario"),
+        (lambda: sky_with().graph(np.timedelta64(1, "M")), "bad-scenario"),
+        (lambda: sky_with().contacts(1.8e9), "bad-duration"),
+        (lambda: PredictedSky(SHELL, {"London": {"x": 1, "y": 2}}), "bad-station"),
         (lambda: sky_with().matrix(weight="km"), "usage"),
         (lambda: sky_with().contacts(0), "bad-duration"),
         (lambda: sky_with(isl="lattice").contacts(60), "usage"),
@@ -180,7 +192,11 @@ def test_query_long_after_the_start_warns_of_old_elements_once(tmp_path: Path) -
 def test_simulation_has_the_sky_of_its_plan_and_its_present() -> None:
     scenario = {"constellation": "D:8000:55:8/2/1", "stations": ["London"], "duration": "20s"}
     with Simulation(scenario) as mesh:
-        mesh.run_for(2)
+        mesh.run_for(np.timedelta64(10**9, "ns"))
+        mesh.run_until(mesh.sky.start.timestamp() + 2)
+        with pickle.loads(pickle.dumps(mesh)) as replayed:
+            assert replayed.now == mesh.now
+        assert nx.utils.graphs_equal(pickle.loads(pickle.dumps(mesh.sky)).graph(), mesh.sky.graph())
         assert mesh.sky.graph().size() > 0
         assert nx.utils.graphs_equal(mesh.sky.graph(), mesh.plan.snapshot(mesh.now))
         assert nx.utils.graphs_equal(mesh.sky.graph(), mesh.sky.graph(2))
@@ -201,3 +217,63 @@ def test_simulation_has_the_version_of_the_sky_that_is_in_effect(tmp_path: Path)
             mesh.sky.contacts("15m")
         mesh.run_until("11m")
         assert "new" in mesh.sky.graph()
+
+
+@pytest.mark.parametrize("isl", POLICIES)
+def test_used_sky_can_be_pickled(isl: str) -> None:
+    sky = sky_with(isl=isl)
+    graph = sky.graph()
+    route = sky.route(*CITIES)
+    copy = pickle.loads(pickle.dumps(sky))
+    assert nx.utils.graphs_equal(copy.graph(), graph)
+    assert copy.route(*CITIES) == route
+
+
+@pytest.mark.parametrize("link", [(), "rules=1"])
+def test_pickled_catalogue_gives_the_same_bits(link: Any, tmp_path: Path) -> None:
+    (tmp_path / "some.tle").write_text(TLE)
+    sky = PredictedSky(catalog=tmp_path / "some.tle", link=link, start=NOON)
+    assert sky.positions().tobytes() == pickle.loads(pickle.dumps(sky)).positions().tobytes()
+
+
+@pytest.mark.parametrize(
+    "stations",
+    [
+        "Tokyo, London=42.98,-81.25,250",
+        ["Tokyo,Paris", ("London", 42.98, -81.25, 250)],
+        ("London", 42.98, -81.25, 250),
+        {"London": (42.98, -81.25, 250)},
+        {"London": np.array([42.98, -81.25, 250])},
+        {"London": "42.98N,81.25W,250"},
+        [GroundStation("London", 42.98, -81.25, 0.25)],
+    ],
+)
+def test_stations_keep_their_coordinates(stations: Any) -> None:
+    sky = PredictedSky(SHELL, stations)
+    assert geodetic(sky.positions()[sky.index("London")]) == pytest.approx((42.98, -81.25, 0.25))
+
+
+def test_listed_point_may_have_a_comma_in_its_name_or_no_name() -> None:
+    sky = PredictedSky(SHELL, ["London, Ontario=42.98,-81.25", (50, 5)])
+    assert sky.stations == ("London, Ontario", "50,5")
+
+
+def test_scenario_takes_numpy_durations_and_unix_times() -> None:
+    length = from_numpy(np.timedelta64(1_500, "ns"))
+    data = {"epoch": NOON, "timeline": [{"at": 1_774_008_060, "for": length}]}
+    assert with_times_as_text(data)["timeline"] == [{"at": "60s", "for": "0.0000015s"}]
+
+
+def test_counting_of_possible_links_stops_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    counted = []
+
+    class Tree(scipy.spatial.cKDTree):
+        def query_ball_point(self, points: Any, *arguments: Any, **keys: Any) -> Any:
+            counted.append(len(points))
+            return super().query_ball_point(points, *arguments, **keys)
+
+    monkeypatch.setattr(scipy.spatial, "cKDTree", Tree)
+    monkeypatch.setattr(snapshots, "CONTACTS_MAX", 100)
+    with pytest.raises(MeshError, match="more than the limit of 100 pairs"):
+        PredictedSky("D:550:53:1000/25/1").matrix(possible=True)
+    assert 0 < sum(counted) < 500

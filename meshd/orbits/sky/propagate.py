@@ -102,11 +102,30 @@ class Sgp4:
     The key is the satellite's index, and `elements` holds its last set. At each instant the latest
     set whose epoch has passed is used; before the first epoch, the first set is used.
     """
+    _from_lines: frozenset[int] = field(default=frozenset(), repr=False, compare=False)
+    """The satellites whose records `satrec` built. The others use only the parsed numbers."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the elements without the library's records, which cannot be pickled."""
+        return self._build, (self.elements, self.history, self._from_lines)
+
+    @classmethod
+    def _build(
+        cls,
+        elements: Sequence[Elements],
+        history: Mapping[int, tuple[Elements, ...]],
+        from_lines: frozenset[int],
+    ) -> Sgp4:
+        records = tuple(
+            satrec(e) if site in from_lines else _satrec_of_numbers(e)
+            for site, e in enumerate(elements)
+        )
+        return cls(tuple(elements), records, {}, history, from_lines)
 
     @classmethod
     def of(cls, elements: Sequence[Elements]) -> Sgp4:
         """Create a propagator from one element set per satellite."""
-        return cls(tuple(elements), tuple(satrec(e) for e in elements), {})
+        return cls._build(elements, {}, frozenset(range(len(elements))))
 
     @classmethod
     def of_histories(cls, satellites: Sequence[tuple[Elements, ...]]) -> Sgp4:
@@ -117,7 +136,7 @@ class Sgp4:
         """
         history = {site: sets for site, sets in enumerate(satellites) if len(sets) > 1}
         last = tuple(sets[-1] for sets in satellites)
-        return cls(last, tuple(map(_satrec_of_numbers, last)), {}, history)
+        return cls._build(last, history, frozenset())
 
     def during(self, start: Instant, end: Instant) -> Sgp4:
         """Return a propagator with only the element sets in use at some time in [start, end)."""
@@ -130,7 +149,7 @@ class Sgp4:
             records[site] = _satrec_of_numbers(sets[last])
             if first < last:
                 history[site] = sets[first : last + 1]
-        return Sgp4(tuple(every), tuple(records), {}, history)
+        return Sgp4(tuple(every), tuple(records), {}, history, self._from_lines)
 
     def changed(self, elements: Mapping[int, Elements]) -> Sgp4:
         """Return a copy with new elements for the satellites at the given indices.
@@ -145,7 +164,8 @@ class Sgp4:
             records[satellite] = satrec(own)
             prints[satellite] = print_of(own)
         history = {site: sets for site, sets in self.history.items() if site not in elements}
-        return Sgp4(tuple(every), tuple(records), {"prints": prints}, history)
+        from_lines = self._from_lines.union(elements)
+        return Sgp4(tuple(every), tuple(records), {"prints": prints}, history, from_lines)
 
     def digest(self) -> str:
         """Return a SHA-256 hash (hex) of all element sets, including older ones.
