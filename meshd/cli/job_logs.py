@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.job import JobName
+from meshd.cli.job_log_lines import whole_lines
 from meshd.cli.job_words import shard_name
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client, job_path
@@ -38,7 +39,8 @@ def logs(
 
     Example: meshd job logs -f 3f2a
     """
-    for row in _entries(Client(home), job, shard, follow=follow):
+    rows = _entries(Client(home), job, shard, follow=follow)
+    for row in rows if json else whole_lines(rows, joins_stdout=True):
         if row["shard"] is None:
             print_status(row["text"].rstrip())
         elif json:

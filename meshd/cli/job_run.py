@@ -26,6 +26,7 @@ from meshd.cli.job import (
     wait_for_job,
 )
 from meshd.cli.job_failures import RetryFilter, with_failed_shard
+from meshd.cli.job_log_lines import whole_lines
 from meshd.cli.job_options import (
     Command,
     ContainerOptions,
@@ -267,7 +268,7 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     """
     shown = b""
     log = RetryFilter()
-    for row in followed_log(client, job, live=live):
+    for row in whole_lines(followed_log(client, job, live=live), joins_stdout=False):
         offset = row.get("stdout_offset")
         if offset is None:
             print_status(*log.fresh(row).expandtabs().splitlines())

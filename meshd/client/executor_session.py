@@ -423,7 +423,7 @@ class ExecutorSession:
                 links.pop(report.worker).ending.set_result(report)
             case "ended":
                 self._on_failed_start(report)
-            case "waiting" if NODE_VARIABLE in os.environ and not self._has_had_worker:
+            case "waiting" if INDEX_VARIABLE in os.environ and not self._has_had_worker:
                 reason = "the calls that wait for it may hold all slots"
                 self.abort(_nesting_error(f"{reason} ({report.message})"))
             case "waiting":
@@ -566,7 +566,7 @@ class ExecutorSession:
 def check_daemon_in_call(client: Client) -> None:
     """Raise "nested-executor" if this process is a worker and cannot reach the client's daemon."""
     try:
-        if NODE_VARIABLE in os.environ:
+        if INDEX_VARIABLE in os.environ:
             client.get("/v1/status")
     except MeshError as error:
         raise _nesting_error("its worker has no access to a daemon") from error

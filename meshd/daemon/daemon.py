@@ -206,6 +206,7 @@ class DaemonEnvironment:
             pythons,
             # A fleet may be a simulation, whose events must not depend on real run times.
             daemon.node.scheduler.runner.queued_behind if self.standalone else lambda run: (),
+            node_name=daemon.node.config.name,
         )
 
     def seed(self, daemon: Daemon) -> str | int:

@@ -22,6 +22,7 @@ import msgspec
 import trio
 
 from meshd.base.distribution import has_runtime, missing_runtime
+from meshd.base.log_text import log_chunks
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.daemon.sandbox import hidden_from_jobs
 from meshd.daemon.upset_injector import UpsetInjector
@@ -32,7 +33,6 @@ from meshd.host.workers.child.run_folder import RUN_FOLDER
 from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import shared_scratch_folder
-from protocols.bounds import STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.job import TurnOutput, stderr_end
 from protocols.jobspec import JobSpec
@@ -169,6 +169,7 @@ class _PoolThread:
             message = f"the simulation's temporary folder cannot hold its inputs: {error.message}"
             return ProgramResult(ShardFinished(shard.run, "bad-input", message))
         certain_upset = UpsetInjector(math.inf, lambda: 1.0, Random(order.corruption))
+        self._workers.node_name = order.node
         self._workers.inject_upset = certain_upset if order.corruption else None
         self._token.result().run_sync_soon(self._workers.run, shard)
         logs, finished = self._wait(shard, order.node)
@@ -259,6 +260,5 @@ def _normalised_logs(logs: list[ShardLogged], scratch: str) -> tuple[ShardLogged
     """Normalise stderr as a whole, since a path may span two pieces. Live stdout is a result."""
     stdout = [each for each in logs if isinstance(each.stdout_offset, int)]
     text = normalised("".join(each.text for each in logs if each not in stdout), scratch)
-    size = STDERR_CHARACTERS_MAX
-    stderr = (ShardLogged(logs[0].run, text[at : at + size]) for at in range(0, len(text), size))
+    stderr = (ShardLogged(logs[0].run, chunk) for chunk in log_chunks(text))
     return (*stdout, *stderr)

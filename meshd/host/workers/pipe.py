@@ -76,6 +76,8 @@ class Assignment(NamedTuple):
     """The shards to run in order, beginning with `shard`, if this is a batch (see `batches`)."""
     contents: dict[Cid, bytes] | None = None
     """The verified blobs of a batch, which spare a confined worker a request for each file."""
+    node_name: str = ""
+    """The name of the node that runs the shard."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

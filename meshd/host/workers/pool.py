@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
+from meshd.base.log_text import decode_excerpt, end_of_characters, log_chunks
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.blob_store import BlobStore
@@ -54,6 +55,7 @@ from meshd.host.workers.run_blobs import RunBlobs, program_of
 from meshd.host.workers.sandbox.peers import descends_from
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import jobs_folders, scratch_folder, shared_scratch_folder
+from meshd.host.workers.stderr_log import STDERR_BYTES_MAX, StderrLog
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.job import TURN_STDERR_MAX, TurnOutput, stderr_end
@@ -78,9 +80,6 @@ ENDING_MAX = 16
 
 At this limit workers wait, so a slow disk applies backpressure.
 """
-
-STDERR_BYTES_MAX = 65_536
-"""Maximum bytes of a run's stderr, and of its live stdout, posted as `ShardLogged` events."""
 
 COMPILED_FOLDER = "compiled"
 """Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
@@ -114,7 +113,8 @@ class ShardWorkers:
     """One daemon's `WorkerPort`, which runs its shards on a shared `WorkerPool`.
 
     Results, logs and checkpoints are reported as events through `post`. Without `has_live_logs`,
-    a log is posted only when its run ends, so that its pieces do not depend on timing.
+    a log is posted only when its run ends, so that its pieces do not depend on timing. Commands
+    find `node_name` in their environment.
     """
 
     def __init__(
@@ -128,7 +128,9 @@ class ShardWorkers:
         pythons: NodePythons | None = None,
         queued_behind: QueuedBehind = lambda run: (),
         has_live_logs: bool = True,
+        node_name: str = "",
     ) -> None:
+        self.node_name = node_name
         self._has_live_logs = has_live_logs
         self.batches = RunBatches(blobs, queued_behind)
         self.pool = pool
@@ -168,6 +170,7 @@ class ShardWorkers:
             self.inject_upset,
             self.accelerators,
             self._has_live_logs,
+            self.node_name,
         )
         early = self.batches.take_result(shard)
         if early is not None and early.data is not None:
@@ -392,6 +395,7 @@ class _Run:
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
     has_live_logs: bool = True
+    node_name: str = ""
     stopped: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
@@ -399,8 +403,8 @@ class _Run:
     """The temporary path of the output until it is moved into the blob store."""
     archive: Path | None = None
     """The temporary path of the archive of the program's other files, if it left any."""
-    stderr_bytes: int = 0
-    """The number of bytes of the program's stderr that have been posted."""
+    stderr: StderrLog = field(default_factory=StderrLog)
+    """The position up to which the program's stderr has been posted."""
     stdout_bytes: int = 0
     """The number of bytes of the program's live stdout that have been posted."""
     worker: WorkerProcess | None = None
@@ -433,11 +437,18 @@ class _Run:
                 return self.ended(*_STOPPED) if self.stopped else early
             with self.blobs.using(*names) as paths:
                 files = dict(zip(names, map(str, paths), strict=True))
-                task = Assignment(self.shard, files, str(self.output), self.accelerators, is_inline)
+                task = Assignment(
+                    self.shard,
+                    files,
+                    str(self.output),
+                    self.accelerators,
+                    is_inline,
+                    node_name=self.node_name,
+                )
                 finished = await self._assign(worker, task)
             if finished.code == "ok" and self.shard.kind != "onnx":
                 finished = await self._take_archive(worker.run_folder.out_archive, finished)
-            is_plain = finished.data is not None and not (self.archive or self.stderr_bytes)
+            is_plain = finished.data is not None and not (self.archive or self.stderr.offset)
             self.batches.on_single_run(self.shard, finished.wall_ns, is_plain=is_plain)
             return finished
         except (MeshError, OSError) as error:
@@ -585,12 +596,11 @@ class _Run:
                     await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
             elif finished.code == LISTENING:
                 self.network.on_listening(user, finished.message)
+            elif finished.code == "ok":
+                self._post_rest(worker)
+                return finished
             else:
-                self._post_logs(worker)
-                if finished.code != "ok":
-                    self._post_ends(worker)
-                else:
-                    self._keep_turn_stderr(worker)
+                self._post_ends(worker)
                 return finished
 
     async def _end_program(self, worker: WorkerProcess) -> None:
@@ -602,7 +612,6 @@ class _Run:
             is_awaited = self.shard.is_turn and not self.stopped
             with trio.move_on_after(TURN_GRACE_S if is_awaited else STOP_GRACE_S):
                 await worker.stop_command()
-        self._post_logs(worker)
         self._post_ends(worker)
         await worker.kill()
 
@@ -622,26 +631,20 @@ class _Run:
 
     def _post_logs(self, worker: WorkerProcess) -> None:
         """Post the program's new stderr and live stdout, up to `STDERR_BYTES_MAX` of each."""
-        if self.shard.options.live_output and self.output is not None:
-            self._post_stdout(worker, self.output)
-        while self.stderr_bytes < STDERR_BYTES_MAX:
-            data = worker.stderr(self.stderr_bytes, STDERR_CHARACTERS_MAX)
-            if not data:
-                return
-            self.stderr_bytes += len(data)
-            full = self.stderr_bytes >= STDERR_BYTES_MAX
-            note = "\n[what it writes from here on is not passed on]\n" if full else ""
-            text = data.decode("utf-8", "replace")[: STDERR_CHARACTERS_MAX - len(note)] + note
-            self.post(ShardLogged(self.shard.run, text))
+        self._post_stdout(worker, has_ended=False)
+        self._log(self.stderr.take_lines(worker.stderr, worker.stderr_size()))
 
     def _post_ends(self, worker: WorkerProcess) -> None:
         """Post the ends of the streams of a program that has failed or was stopped."""
         self.worker = None
-        self._keep_turn_stderr(worker)
+        self._post_rest(worker)
         for text in self._ends(worker):
             self._log(text)
 
-    def _keep_turn_stderr(self, worker: WorkerProcess) -> None:
+    def _post_rest(self, worker: WorkerProcess) -> None:
+        """Post the rest of an ended program's log, and keep the end of a turn's stderr."""
+        self._post_stdout(worker, has_ended=True)
+        self._log(self.stderr.take_rest(worker.stderr, worker.stderr_size()))
         if self.shard.is_turn:
             data = worker.stderr_end(0, 4 * (TURN_STDERR_MAX + 1))  # A character has up to 4 bytes.
             self.turn_stderr = stderr_end(data.decode("utf-8", "replace"))
@@ -650,7 +653,7 @@ class _Run:
         """Return the ends of the program's stderr and stdout, as far as they are not posted."""
         if self.shard.kind == "onnx" or self.shard.options.piped or self.output is None:
             return []
-        errors = worker.stderr_end(self.stderr_bytes, _END_BYTES).decode("utf-8", "replace")
+        errors = decode_excerpt(worker.stderr_end(self.stderr.offset, _END_BYTES))
         output = text_end(self.output, _END_BYTES, self.stdout_bytes, worker.open_stdout)
         return [
             f"[the end of its standard {name}]\n{text.rstrip()}\n"
@@ -659,15 +662,22 @@ class _Run:
         ]
 
     def _log(self, text: str) -> None:
-        if text:
-            self.post(ShardLogged(self.shard.run, text))
+        for chunk in log_chunks(text):
+            self.post(ShardLogged(self.shard.run, chunk))
 
-    def _post_stdout(self, worker: WorkerProcess, output: Path) -> None:
-        with contextlib.suppress(OSError), worker.open_stdout(output) as file:  # if it exists yet
-            file.seek(self.stdout_bytes)
-            while self.stdout_bytes < STDERR_BYTES_MAX and (
-                data := file.read(STDERR_CHARACTERS_MAX)
-            ):
+    def _post_stdout(self, worker: WorkerProcess, *, has_ended: bool) -> None:
+        """Post new live stdout, in chunks that a terminal can decode one by one."""
+        if not self.shard.options.live_output or self.output is None:
+            return
+        with contextlib.suppress(OSError), worker.open_stdout(self.output) as file:  # if it exists
+            while (room := STDERR_BYTES_MAX - self.stdout_bytes) > 0:
+                file.seek(self.stdout_bytes)
+                length = min(room, STDERR_CHARACTERS_MAX)
+                data = file.read(length)
+                if not has_ended or len(data) == length:
+                    data = data[: end_of_characters(data)]
+                if not data:
+                    return
                 self.post(ShardLogged(self.shard.run, data.decode("latin-1"), self.stdout_bytes))
                 self.stdout_bytes += len(data)
 

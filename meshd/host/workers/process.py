@@ -260,9 +260,13 @@ class WorkerProcess:
             return open_beneath(self.folder, self.folder / STAGED_OUTPUT)
         return output.open("rb")
 
+    def stderr_size(self) -> int:
+        """Return the number of bytes that the running program has written to stderr."""
+        return _size(self.run_folder.stderr)
+
     def stderr(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes of the running program's stderr, starting at `offset`."""
-        if _size(self.run_folder.stderr) <= offset:
+        if self.stderr_size() <= offset:
             return b""
         try:
             with open_beneath(self.folder, self.run_folder.stderr) as file:
@@ -273,7 +277,7 @@ class WorkerProcess:
 
     def stderr_end(self, offset: int, length: int) -> bytes:
         """Return up to the last `length` bytes of the program's stderr that follow `offset`."""
-        return self.stderr(max(offset, _size(self.run_folder.stderr) - length), length)
+        return self.stderr(max(offset, self.stderr_size() - length), length)
 
     async def kill(self) -> None:
         """Kill the worker and its descendants, reap it, and remove its folder.

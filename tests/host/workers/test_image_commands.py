@@ -231,6 +231,11 @@ async def test_job_finds_its_files_in_the_working_directory(node: ImageHarness) 
     assert not node.logged
 
 
+async def test_a_command_in_an_image_knows_its_node(node: ImageHarness) -> None:
+    node.workers.node_name = "north"
+    assert await node.output(busybox(), "sh", "-c", "echo $MESHD_WORKER_NODE") == "north\n"
+
+
 async def test_checkpoint_is_taken_and_a_stopped_job_leaves_nothing(
     node: ImageHarness, tmp_path: Path
 ) -> None:

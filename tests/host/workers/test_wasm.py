@@ -8,7 +8,7 @@ import trio
 from wasmtime import wat2wasm
 from worker_harness import WorkerHarness
 
-from meshd.host.workers.pool import STDERR_BYTES_MAX
+from meshd.host.workers.stderr_log import STDERR_BYTES_MAX
 from protocols.types import SECOND
 from tests import patience
 from tests.host.workers.wasm_programs import (
@@ -197,9 +197,10 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
     assert (await harness.answer(run_)).code == "ok"
     assert "".join(event.text for event in harness.logged) == "begun\nover\n"
     harness.logged.clear()
-    await harness.command("sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x >&2")
+    await harness.command("sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x >&2; echo end >&2")
     text = "".join(event.text for event in harness.logged)
-    assert 60_000 < len(text) <= STDERR_BYTES_MAX and text.endswith("not passed on]\n")
+    assert text.endswith("left out here]\n" + "end\n".rjust(STDERR_BYTES_MAX, "x"))
+    assert text.count("x") < STDERR_BYTES_MAX
     harness.logged.clear()
     await harness.command("true")
     assert harness.logged == []  # the previous run's stderr is not repeated

@@ -84,6 +84,20 @@ def shell(script: str, **keys: object) -> Job:
     return Job(command=["sh", "-c", script], **({"placement": ON_B} | keys))
 
 
+def test_a_command_knows_its_node_even_with_a_full_environment(mesh: Simulation) -> None:
+    env = {f"V{number}": "" for number in range(64)}
+    for name in "bc":
+        job = shell("printf $MESHD_WORKER_NODE", env=env, placement=Placement(nodes=[name]))
+        assert mesh.client("a").run(job) == [name.encode()]
+
+
+def test_a_long_log_ends_with_its_last_lines_whole(mesh: Simulation) -> None:
+    client = mesh.client("a")
+    client.run(shell("seq -f '温度 %g' 20000 >&2"), "long")
+    lines = [line for row in client.logs("long") for line in row["text"].splitlines()]
+    assert lines[-5_000:] == [f"温度 {number}" for number in range(15_001, 20_001)]
+
+
 def test_a_shard_takes_its_estimate_divided_by_its_nodes_speed(mesh: Simulation) -> None:
     assert mesh.client("a").run(shell("expr 6 '*' 7", estimate_s=100)) == [b"42\n"]
     assert 55 < mesh.now_s < 57

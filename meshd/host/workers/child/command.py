@@ -12,11 +12,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+import msgspec
 import psutil
 
+from meshd.base.shard_node import NODE_VARIABLE
 from meshd.base.telemetry import telemetry_environment
 from meshd.core import RunShard
 from meshd.host.images.paths import resolve_inside
@@ -125,6 +127,15 @@ def run(
         if status:
             raise _exit_failure(status, folder, target, confinement)
         capture.check()
+
+
+def with_node_name(shard: RunShard, name: str) -> RunShard:
+    """Return a shard with its node's name in its environment, unless the job sets that variable.
+
+    Only the worker adds it, so it enters no key of reuse, and a job may still set all 64 variables.
+    """
+    env = {NODE_VARIABLE: name} | shard.options.env
+    return replace(shard, given_options=msgspec.structs.replace(shard.options, env=env))
 
 
 def _start(

@@ -246,6 +246,7 @@ class Worker:
         files = FileWatch(shard, folder, output)
         try:
             if is_command:
+                shard = command.with_node_name(shard, assignment.node_name)
                 command.run(shard, folder, output, files, assignment.confinement, self._control)
             else:
                 module = self._load_module(shard, blobs, assignment.compiled)

@@ -13,6 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from meshd.base.log_text import decode_excerpt
 from meshd.core import RunShard
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.passing_errors import raise_if_passing
@@ -208,7 +209,7 @@ class RunFolder:
         """Return the last lines of stderr prefixed with ": " for an error message, or ""."""
         with self.stderr.open("rb") as file:
             file.seek(max(0, self.stderr.stat().st_size - _TAIL_BYTES))
-            lines = file.read().decode("utf-8", "replace").strip().splitlines()
+            lines = decode_excerpt(file.read()).strip().splitlines()
         return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
 
 
@@ -219,10 +220,9 @@ def text_end(
     try:
         with opener(path) if opener else path.open("rb") as file:
             file.seek(max(start, os.fstat(file.fileno()).st_size - size))
-            text = file.read(size).decode("utf-8", "replace")
+            text = decode_excerpt(file.read(size))
     except OSError:  # the program did not start
         return ""
-    text = text.strip("\ufffd")  # Either end may lie inside a character.
     return "" if "\0" in text or 10 * text.count("\ufffd") > len(text) else text
 
 

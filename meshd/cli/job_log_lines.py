@@ -1,0 +1,42 @@
+"""Reassembles the lines that span several entries of a job's log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from meshd.base.log_text import end_of_lines
+from protocols.bounds import STDERR_CHARACTERS_MAX
+
+_JOINED_CHARS = 1 << 17
+"""Length at which an unfinished line is printed anyway. No worker sends so long a line."""
+
+_STDOUT_HEADING = "[the end of its standard output]\n"
+"""The line that introduces the tail of stdout, which never continues an earlier line."""
+
+
+def whole_lines(rows: Iterable[dict[str, Any]], *, joins_stdout: bool) -> Iterator[dict[str, Any]]:
+    """Yield the entries of a log, with each unfinished line moved to the entry that completes it.
+
+    Args:
+        joins_stdout: Whether to treat live stdout so too, instead of passing it on as it comes.
+    """
+    held: dict[tuple[object, bool], dict[str, Any]] = {}
+    for row in rows:
+        text = row["text"]
+        run = (row["shard"], row["copy"], row["node"])
+        is_stdout = row.get("stdout_offset") is not None
+        may_continue = joins_stdout if is_stdout else len(text.encode()) >= STDERR_CHARACTERS_MAX
+        if _STDOUT_HEADING in text:
+            yield from (held.pop(key) for key in ((run, False), (run, True)) if key in held)
+        if start := held.pop((run, is_stdout), None):
+            if start.get("failures") == row.get("failures"):
+                text = start["text"] + text
+            else:
+                yield start
+        end = end_of_lines(text) if may_continue and len(text) < _JOINED_CHARS else len(text)
+        if text[end:]:
+            held[run, is_stdout] = row | {"text": text[end:]}
+        if end:
+            yield row | {"text": text[:end]}
+    yield from held.values()
