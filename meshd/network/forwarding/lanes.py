@@ -232,6 +232,11 @@ class Lane:
             slower_ns = delay_ns / max(crossed_bytes, WINDOW_BYTES_MIN // 2) - byte_ns
             if slower_ns > 0:
                 byte_ns = self.measured_byte_ns = byte_ns + slower_ns / SMOOTHING
+            elif self.queue and self._link.byte_ns:
+                # With two packets in flight, the lower bound is too weak to show a recovery.
+                faster_ns = byte_ns - max(assumed_ns, delay_ns / crossed_bytes)
+                if faster_ns > 0:
+                    byte_ns = self.measured_byte_ns = byte_ns - faster_ns / SMOOTHING
         has_recovered = not self.flight_count or 2 * delay_ns < window_ns
         is_calm = not self.queue and now - self._full_at > self._link.pace.stretch(CALM_NS)
         if byte_ns > assumed_ns and has_recovered and is_calm:
