@@ -21,6 +21,7 @@ a `CheckpointWatcher` copies the checkpoints that it saves.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shutil
 import stat
@@ -186,6 +187,13 @@ class ShardWorkers:
         """Remove a run from the queue or end its program. Do nothing if the run has ended."""
         if run in self._runs:
             self.pool.cancel(self._runs[run])
+
+    def set_paused(self, *, paused: bool) -> None:
+        """Freeze or resume the programs of all current runs. Their time limits keep running."""
+        for run in self._runs.values():
+            run.paused = paused
+            if run.worker is not None:
+                run.scope.cancel()
 
     def tail(self, run: str) -> str:
         """Return the ends of a running program's streams that no event has carried, or ""."""
@@ -397,6 +405,7 @@ class _Run:
     has_live_logs: bool = True
     node_name: str = ""
     stopped: bool = False
+    paused: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
     output: Path | None = None
@@ -581,6 +590,10 @@ class _Run:
             if reason is not None:
                 await self._end_program(worker)
                 return self.ended(*reason, wall_ns=round((now - begun) * SECOND))
+            if self.paused:
+                with trio.CancelScope() as self.scope:
+                    await worker.throttle(math.inf)
+                continue
             is_quiet = shard.kind == "command" and shard.speed >= 1
             self.scope = trio.CancelScope(
                 deadline=min(deadline, stderr_due if is_quiet else trio.current_time() + _CHECK_S)

@@ -232,18 +232,19 @@ class WorkerProcess:
                 pass
 
     async def throttle(self, seconds: float) -> None:
-        """Suspend the worker and its descendants for `seconds`, to throttle a hot node."""
+        """Suspend the worker and its descendants for `seconds`, on a hot or paused node."""
         assert self._process is not None
-        suspended: list[psutil.Process] = []
-        with contextlib.suppress(psutil.Error):  # one of the processes has just exited
-            processes = [self._watched]
-            if self._shard is not None and self._shard.kind == "command":
-                processes += await trio.to_thread.run_sync(self._watched.children, True)
-            for process in processes:
-                process.suspend()
-                suspended.append(process)
+        until = trio.current_time() + seconds
+        suspended: set[psutil.Process] = set()
+        found = {self._watched}
         try:
-            await trio.sleep(seconds)
+            # A process can fork between being listed and being suspended, so the list is reread.
+            while fresh := set(filter(_suspend, found - suspended)):
+                suspended |= fresh
+                if self._for_commands:
+                    with contextlib.suppress(psutil.Error):  # the worker has just exited
+                        found = set(await trio.to_thread.run_sync(self._watched.children, True))
+            await trio.sleep_until(until)
         finally:
             for process in suspended:
                 with contextlib.suppress(psutil.Error):
@@ -343,6 +344,15 @@ def worker_environment(folder: Path) -> dict[str, str]:
         "OMP_NUM_THREADS": "1",
         "OPENBLAS_NUM_THREADS": "1",
     }
+
+
+def _suspend(process: psutil.Process) -> bool:
+    """Send a process SIGSTOP, and return False if it has exited or runs a setuid program."""
+    try:
+        process.suspend()
+    except psutil.Error:
+        return False
+    return True
 
 
 def _kill_tree(process: trio.Process) -> None:
