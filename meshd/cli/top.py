@@ -105,6 +105,8 @@ def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str
 
 
 def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
+    """Return the table of nodes, without the outdated load of those that do not answer."""
+
     def urgency(node: dict[str, Any]) -> tuple[bool, bool, int]:
         busy = (node["running"] or 0) + (node["queued"] or 0)
         return node["state"] not in ("suspect", "gone"), not node.get("drained"), -busy
@@ -117,7 +119,9 @@ def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
         "QUEUED": "queued",
         "ID": "node",
     }
-    return table_lines(*tabulate(sorted(nodes, key=urgency), columns))
+    no_load = dict.fromkeys(("slots", "running", "queued"))
+    rows = [node if node["state"] in ("alive", "dark") else node | no_load for node in nodes]
+    return table_lines(*tabulate(sorted(rows, key=urgency), columns))
 
 
 def _links(now: dict[str, Any], before: dict[str, Any]) -> list[str]:

@@ -58,6 +58,8 @@ class Laboratory:
         """The simulator's limit on one wait for a letter, a receipt or a standing result."""
         self.scripted_faults: Callable[[], list[str]] = list
         """Describes each fault that an experiment holds in its own model of the links."""
+        self.scripted_cables: Callable[[], dict[frozenset[NodeId], str]] = dict
+        """Describes the effect of those faults on each cable that they affect, by its ends."""
         self._delays_s: dict[tuple[NodeId, NodeId], float] = {}
         self._rates_bps: dict[tuple[NodeId, NodeId], float | None] = {}
         self._changed = trio.Event()
@@ -77,6 +79,15 @@ class Laboratory:
     def rate_bps(self, sender: NodeId, receiver: NodeId) -> float | None:
         """Return the data rate of one direction of a link, or None if it has no limit."""
         return self._rates_bps.get((sender, receiver))
+
+    def link_faults(self) -> dict[frozenset[NodeId], str]:
+        """Describe the fault of each link that has one, including the cables of a cut node."""
+        state = self.state
+        own = {frozenset(each.ends): each.describe() for each in state.faults if each.ends[1:]}
+        cut = {
+            ends: "cut" for ends in state.cables_in_force() if len(ends) == 2 and state.is_cut(ends)
+        }
+        return self.scripted_cables() | own | cut
 
     def cut_off(self, node: NodeId) -> None:
         """Cut all links of a node at once, in a laboratory that has no folder."""

@@ -68,6 +68,7 @@ from sim.drivers.commands import (
     UploadJob,
 )
 from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
+from sim.drivers.shard_workers import MixedWorkers
 from sim.engine.repeated_bytes import Content
 from sim.engine.requests import NO_ANSWER, SOURCE_DOWN, Answer
 from sim.engine.simulator import LETTER_READ_DELAY_NS
@@ -249,6 +250,8 @@ class LocalDaemonGroup:
         daemon = self._daemon(command.name)
         if daemon is not None:
             daemon.driver.set_paused(still=command.paused)
+            if isinstance(daemon.workers, MixedWorkers):
+                daemon.workers.set_paused(paused=command.paused)
 
     def _skew(self, command: SetClockSkew) -> None:
         self._environment.set_clock_skew(command)

@@ -26,7 +26,7 @@ from meshd.demo.fleet import HeldClock
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.identity import Identity, load_or_create, write_key
 from meshd.host.adapters.packet_cipher import PairwiseCipher
-from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
 from protocols.cipher import Cipher
@@ -255,6 +255,8 @@ class RealEnvironment(ExperimentEnvironment):
         self._daemons: dict[str, Daemon] = {}
         self._partitions = SetPartitions()
         self.laboratory.scripted_faults = self._describe_faults
+        self._cables = setting.cables
+        self.laboratory.scripted_cables = self._faulty_cables
 
     def now(self) -> Instant:
         return self.clock.now()
@@ -303,6 +305,17 @@ class RealEnvironment(ExperimentEnvironment):
                 texts.append(f"the link between {a} and {b} is disturbed")
         return texts
 
+    def _faulty_cables(self) -> dict[frozenset[NodeId], str]:
+        """Return "cut" or "disturbed" for each cable that a fault affects, by its ends."""
+        ids = {name: node for node, name in self._names.items()}
+        faults = {}
+        for a, b, _ in self._cables:
+            ends = (self.endpoint_of(a), self.endpoint_of(b))
+            is_cut = not self.medium.is_connected(*ends)
+            if is_cut or impairment_between(self.medium.impairments, *ends):
+                faults[frozenset((ids[a], ids[b]))] = "cut" if is_cut else "disturbed"
+        return faults
+
     def _end_silent_link(self, daemon: Daemon, link: LinkId, peer: NodeId) -> None:
         if not self._is_connected(daemon.name, peer):
             daemon.links.drop_silently(link, "silent")
@@ -348,7 +361,9 @@ class RealEnvironment(ExperimentEnvironment):
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         speed = self.options.speed_of(daemon)
         modelled = ModelledWorkers(self.call_after, daemon.blobs, post, speed=speed)
-        return MixedWorkers(modelled, super().workers(daemon, post), self.modelled_blobs)
+        real = super().workers(daemon, post)
+        assert isinstance(real, ShardWorkers)
+        return MixedWorkers(modelled, real, self.modelled_blobs)
 
 
 @dataclass(frozen=True, slots=True)

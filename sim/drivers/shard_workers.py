@@ -6,6 +6,7 @@ from collections.abc import Container
 
 from meshd.core import RunShard
 from meshd.core.ports import WorkerPort
+from meshd.host.workers.pool import ShardWorkers
 from protocols.types import Cid
 
 
@@ -17,7 +18,7 @@ class MixedWorkers:
     """
 
     def __init__(
-        self, modelled: WorkerPort, real: WorkerPort, modelled_blobs: Container[Cid]
+        self, modelled: WorkerPort, real: ShardWorkers, modelled_blobs: Container[Cid]
     ) -> None:
         self._modelled = modelled
         self._real = real
@@ -32,6 +33,10 @@ class MixedWorkers:
     def stop(self, run: str) -> None:
         self._modelled.stop(run)
         self._real.stop(run)
+
+    def set_paused(self, *, paused: bool) -> None:
+        """Freeze or resume the real programs. A modelled result waits in the daemon's inbox."""
+        self._real.set_paused(paused=paused)
 
     def tail(self, run: str) -> str:
         return self._real.tail(run)

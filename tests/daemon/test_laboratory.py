@@ -30,7 +30,7 @@ from meshd.host.adapters.laboratory_folder import (
 )
 from meshd.host.config import Config
 from meshd.network.forwarding.rate_probes import RateProbe
-from meshd.queries.scene.schema import SceneRequest
+from meshd.queries.scene.schema import SceneLink, SceneRequest
 from protocols.errors import InputError, MeshError
 from protocols.types import SECOND, NodeId
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
@@ -50,12 +50,16 @@ async def test_faults_add_up_and_healing_brings_the_cable_back() -> None:
     assert shape() == (1, 1e6, 1e6)
     await laboratory.update(lambda state: state.with_fault(InjectedFault((A, B), 0, delay_ns=0)))
     assert shape() == (0, 1e6, 1e6)
+    assert laboratory.link_faults() == {frozenset((A, B)): "slowed (delay 0s, rate 1 Mb/s)"}
     await laboratory.update(lambda state: state.with_fault(InjectedFault((A, B), 0, cut=True)))
     assert shape() == (math.inf, 1e6, 1e6)
     (fault,) = laboratory.state.faults
     assert fault.describe() == "cut and slowed (delay 0s, rate 1 Mb/s)"
     await laboratory.update(lambda state: state.healed((B, A)))
     assert shape() == (1, 2e6, None)
+    assert laboratory.link_faults() == {}
+    laboratory.cut_off(A)
+    assert laboratory.link_faults() == {frozenset((A, B)): "cut"}
 
 
 @pytest.mark.parametrize(
@@ -119,6 +123,8 @@ async def test_a_cut_is_shown_outlives_a_restart_and_ends_at_the_other_end(tmp_p
         assert "between a and b has been cut since" in problems["fault-injected"]
         scene = b.api.scene.scene(SceneRequest())
         assert (scene.faults, scene.fault_kinds) == ([["a", "b"]], ["cut"])
+        (link,) = a.api.scene.scene(SceneRequest()).states[0].links
+        assert link == SceneLink("a", "b", failed=True, standing=True, fault="cut")
 
         await b.api.faults.set_fault(FaultRequest(["b", "a"], failed=False))
         await until(lambda: a.node.neighbours.ready_link(b.context.me) is not None)
@@ -137,6 +143,8 @@ async def test_no_disconnect_is_advised_for_a_link_that_is_cut(tmp_path: Path) -
         await group.kill("b")
         await until(lambda: bool(a.api.nodes.status().links_down))
         assert "meshd disconnect" in advice()
+        (link,) = a.api.scene.scene(SceneRequest()).states[0].links
+        assert link.failed
         await a.api.faults.set_fault(FaultRequest(["a"]))
         assert advice() == "end the injected fault that cuts it"
 
@@ -197,3 +205,19 @@ async def test_a_request_that_would_have_no_effect_or_is_not_the_owners_is_refus
         current_principal.set(Principal(rights=frozenset({"manage"})))
         with pytest.raises(MeshError, match="only the owner"):
             await a.api.faults.set_fault(FaultRequest(["a", "b"]))
+
+
+@pytest.mark.long
+async def test_a_dead_node_is_not_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with local_pair(tmp_path) as (_, a, b):
+        loads = a.node.scheduler.loads
+        await until(lambda: b.context.me in loads.view(a.context.clock.now()))
+        beacon, at = loads.view(a.context.clock.now())[b.context.me]
+        busy = msgspec.structs.replace(beacon, running=1, queued=2)
+        with monkeypatch.context() as patch:
+            patch.setattr(loads, "view", lambda now: {b.context.me: (busy, at)})
+            assert a.api.nodes.nodes()[1].running == 1
+            patch.setattr(a.node.membership, "verdict", {b.context.me: "gone"}.get)
+            row = a.api.nodes.nodes()[1]
+            assert (row.running, row.queued) == (0, 0)
+            assert not any(n.allocated for n in a.api.scene.scene(SceneRequest()).states[0].nodes)

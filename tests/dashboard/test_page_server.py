@@ -144,6 +144,8 @@ def test_top_fits_the_screen_with_trouble_first(home: Path) -> None:
     now["nodes"] = [*now["nodes"] * 99, now["nodes"][0] | {"name": "lost", "state": "gone"}]
     lines = screen(now, now, 24)
     assert len(lines) == 24 and lines[3].split()[:2] == ["lost", "gone"] and "and 84 more" in lines
+    now["nodes"][-1] |= {"slots": 2, "running": 2}
+    assert "2/2" not in screen(now, now, 24)[3]
 
 
 @pytest.mark.long

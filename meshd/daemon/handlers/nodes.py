@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from statistics import median
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from meshd.base.distribution import installed_version
 from meshd.daemon.api.schema import (
@@ -98,7 +98,7 @@ class NodesApi:
             clock_ahead_s=round(median(ahead_ns) / SECOND, 3) if ahead_ns else None,
             uptime_s=round((now - context.started_at) / SECOND / context.clock.speed, 3),
             peers=len(ahead_ns),
-            links_down=self._links_down(now),
+            links_down=links_down(context, now),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
             members=len(node.router.directory.members),
@@ -237,33 +237,6 @@ class NodesApi:
         ]
         return sorted(links, key=lambda link: (link.name, link.node, link.since))
 
-    def _links_down(self, now: Instant) -> list[DownLink]:
-        """List the standing links that have failed, unless a planned outage explains that."""
-        neighbours = self._node.neighbours
-        links = []
-        for node, (since, code, message) in neighbours.failed.items():
-            is_wanted = neighbours.keeps_standing_link(node) or self._awaits_call(node)
-            if is_wanted and not self._node.router.outages.forbids_link(node, now):
-                closure = "the peer stopped answering" if code == "silent" else "it was closed"
-                name = self._names.name_of(node)
-                cut = self._context.laboratory.state.is_cut((self._context.me, node))
-                links.append(
-                    DownLink(node, name, format_time(since), code, message or closure, cut)
-                )
-        return sorted(links, key=lambda link: (link.name, link.node))
-
-    def _awaits_call(self, node: NodeId) -> bool:
-        """Return whether a member that has not left has requested a standing link to this node.
-
-        A node with a site does not count, because it gives up its bootstrap links without notice.
-        """
-        return (
-            node in self._node.neighbours.callers
-            and node in self._node.router.directory.members
-            and self._node.membership.verdict(node) != "left"
-            and not self._names.site_of(node)
-        )
-
     def _link(
         self, info: LinkInfo, neighbour: Neighbour | None, wait_ns: Duration | None
     ) -> LinkStatus:
@@ -299,7 +272,7 @@ class NodesApi:
         context = self._context
         node = self._node
         now = context.clock.now()
-        beacons = node.scheduler.loads.view(now)
+        beacons = known_loads(context, now)
         delays = node.router.peek_delays_from(context.me, now)
         drained = drained_nodes(context)
         behind = {each.node for each in node.sky.behind(now)}
@@ -361,6 +334,42 @@ class NodesApi:
             return None
         contacts = router.geometry.contacts_of(site, now, now + HOUR)
         return next((contact.begin for contact in contacts if contact.begin > now), None)
+
+
+def links_down(context: DaemonContext, now: Instant) -> list[DownLink]:
+    """List the standing links that have failed, unless a planned outage explains that."""
+    neighbours = context.node.neighbours
+    links = []
+    for node, (since, code, message) in neighbours.failed.items():
+        is_wanted = neighbours.keeps_standing_link(node) or _awaits_call(context, node)
+        if is_wanted and not context.node.router.outages.forbids_link(node, now):
+            closure = "the peer stopped answering" if code == "silent" else "it was closed"
+            name = context.names.name_of(node)
+            cut = context.laboratory.state.is_cut((context.me, node))
+            links.append(DownLink(node, name, format_time(since), code, message or closure, cut))
+    return sorted(links, key=lambda link: (link.name, link.node))
+
+
+def _awaits_call(context: DaemonContext, node: NodeId) -> bool:
+    """Return whether a member that has not left has requested a standing link to this node.
+
+    A node with a site does not count, because it gives up its bootstrap links without notice.
+    """
+    return (
+        node in context.node.neighbours.callers
+        and node in context.node.router.directory.members
+        and context.node.membership.verdict(node) != "left"
+        and not context.names.site_of(node)
+    )
+
+
+def known_loads(context: DaemonContext, now: Instant) -> dict[NodeId, tuple[Beacon, Instant]]:
+    """Return each node's last load and its time, without the work of one that has died or left."""
+    loads = context.node.scheduler.loads.view(now)
+    for node, (beacon, issued_at) in loads.items():
+        if context.node.membership.verdict(node) in ("gone", "left"):
+            loads[node] = replace(beacon, running=0, queued=0, wait_ns=0), issued_at
+    return loads
 
 
 def queue_waits_ns(context: DaemonContext) -> dict[tuple[NodeId, NodeId], Duration]:

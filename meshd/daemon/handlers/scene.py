@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.daemon.handlers.nodes import queue_waits_ns
+from meshd.daemon.handlers.nodes import known_loads, links_down, queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.health import rarest_problems
@@ -77,7 +78,7 @@ class SceneApi:
         bars = bars[:BARS_AT_ONCE]
         events, count = self._events.marks_since(request.events)
         faults = sorted(
-            (sorted(keys.get(node, node) for node in fault.ends), fault.describe())
+            (sorted(self._key(keys, node) for node in fault.ends), fault.describe())
             for fault in context.laboratory.state.faults
         )
         update = SceneUpdate(
@@ -147,6 +148,11 @@ class SceneApi:
             keys[node] = f"{name} {node[-6:]}" if is_taken or not name else name
         return keys
 
+    def _key(self, keys: dict[NodeId, str], node: NodeId) -> str:
+        """Return a node's key, or its name if a fault keeps this daemon from hearing of it."""
+        names = self._context.laboratory.state.names
+        return keys.get(node) or names.get(node) or self._router.directory.name_of(node)
+
     def _suggested(self, keys: dict[NodeId, str]) -> list[tuple[str, str]]:
         """Return the pairs of endpoints whose routes the dashboard offers, preferring ground
         stations.
@@ -161,7 +167,7 @@ class SceneApi:
 
     def _nodes(self, keys: dict[NodeId, str], now: Instant) -> Iterator[SceneNode]:
         membership = self._node.membership
-        beacons = self._node.scheduler.loads.view(now)
+        beacons = known_loads(self._context, now)
         drained = drained_nodes(self._context)
         behind = {each.node for each in self._node.sky.behind(now)}
         for node, key in keys.items():
@@ -195,9 +201,7 @@ class SceneApi:
 
     def _links(self, keys: dict[NodeId, str]) -> list[SceneLink]:
         links: dict[tuple[str, str], SceneLink] = {}
-
-        def key(node: NodeId) -> str:
-            return keys.get(node) or self._router.directory.name_of(node)
+        key = partial(self._key, keys)
 
         def link(*ends: NodeId) -> SceneLink:
             a, b = sorted(map(key, ends))
@@ -206,11 +210,21 @@ class SceneApi:
         overlay = self._router.overlay
         neighbours = self._node.neighbours
         node_at = {vertex: node for node, vertex in self._router.node_index.vertex.items()}
+        reports: Counter[tuple[str, str]] = Counter()
         for vertex, peers in overlay.standing.items():
             for peer, delay_ns in peers:
                 row = link(node_at[vertex], node_at[peer])
+                reports[row.a, row.b] += 1
                 row.standing = True
                 row.rtt_ms = round(2 * delay_ns / MILLISECOND, 1)
+        faults = self._context.laboratory.link_faults()
+        for pair, fault in faults.items():
+            link(*pair).fault = fault
+        for pair in self._expected_standing(faults):
+            row = link(*pair)
+            if reports[row.a, row.b] < 2:  # An end that is cut off cannot withdraw its report.
+                row.standing = row.failed = True
+                row.rtt_ms = None
         for a, b in overlay.dead:
             link(node_at[a], node_at[b]).failed = True
         for each in neighbours.view():
@@ -221,6 +235,21 @@ class SceneApi:
         for (sender, receiver), wait_ns in queue_waits_ns(self._context).items():
             link(sender, receiver).full_ms[key(sender)] = float(f"{wait_ns / MILLISECOND:.2g}")
         return list(links.values())
+
+    def _expected_standing(
+        self, faulty: Iterable[frozenset[NodeId]]
+    ) -> Iterator[frozenset[NodeId]]:
+        """Yield the ends of the standing links that are drawn even while they are down.
+
+        They are this node's own, those with an injected fault, and the cables of silent nodes.
+        """
+        context = self._context
+        for down in links_down(context, context.clock.now()):
+            yield frozenset((context.me, NodeId(down.node)))
+        yield from (ends for ends in faulty if None in map(self._router.directory.site, ends))
+        for cable in context.laboratory.state.cables:
+            if any(map(self._node.membership.verdict, cable.ends)):
+                yield frozenset(cable.ends)
 
     def _traffic(self) -> dict[tuple[NodeId, NodeId], float]:
         """Return the bytes per real second on each link of this process's daemons.

@@ -200,6 +200,8 @@ class SceneLink(msgspec.Struct, omit_defaults=True):
     """Recent traffic on the link, in bytes per second."""
     full_ms: dict[str, float] = {}
     """Time that a packet waits in each direction that is full, by the key of the sending end."""
+    fault: str = ""
+    """The injected fault that affects the link, such as `cut` or `slowed (delay 100ms)`."""
 
 
 class SceneZone(msgspec.Struct):

@@ -16,7 +16,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from meshd.client import Mesh
+from meshd.client import Job, Mesh
+from meshd.client.connection import Client
+from meshd.host.adapters.processes import is_running
 from protocols.errors import InputError, MeshError
 from sim import Simulation
 from sim.cli.run import run
@@ -78,6 +80,8 @@ async def test_the_same_calls_drive_daemons_inside_a_trio_test(leaves_nothing, t
             "the link between a and b is cut",
             "every link of b is disturbed",
         ]
+        (link,) = Client(mesh.homes / "a").get("/v1/scene")["states"][0]["links"]
+        assert link["fault"] == "cut"
         mesh.heal()
         mesh.do("calm", nodes="b")
         assert shown_faults(a) == []
@@ -214,3 +218,21 @@ def test_a_false_claim_warns_unless_its_verdict_was_asked_for():
 def test_an_exception_says_how_to_keep_the_logs(leaves_nothing):
     with pytest.raises(KeyError, match="logs=FOLDER"), Simulation(PAIR, driver="real", processes=1):
         raise KeyError("mine")
+
+
+@pytest.mark.long
+def test_a_pause_freezes_a_shard_which_still_ends_with_the_run(leaves_nothing, tmp_path):
+    scenario = {"members": ["a"], "duration": "5m"}
+    file = tmp_path / "pid"
+    with Simulation(scenario, driver="real", processes=1, allow_commands=True) as mesh:
+        script = f"sleep 200 & echo $! >{file}; wait"
+        mesh.client("a").submit(Job(command=["sh", "-c", script], guardians=1))
+        wait_until(lambda: file.exists() and file.read_text())
+        child = psutil.Process(int(file.read_text()))
+        mesh.do("pause", nodes="a")
+        wait_until(lambda: child.status() == psutil.STATUS_STOPPED)
+        mesh.do("resume", nodes="a")
+        wait_until(lambda: child.status() == psutil.STATUS_SLEEPING)
+        mesh.do("pause", nodes="a")
+        wait_until(lambda: child.status() == psutil.STATUS_STOPPED)
+    wait_until(lambda: not is_running(child.pid))

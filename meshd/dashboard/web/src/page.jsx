@@ -81,7 +81,7 @@ function latticeFactsOf({ frame, nodes }) {
   ];
 }
 
-function planFactsOf({ frame, nodes, loads, failed }) {
+function planFactsOf({ frame, nodes, loads, failed, slowed }) {
   const links = `${count(loads.length, "link")}${nodes.size < frame.names.length ? " predicted" : ""}`;
   const behind = [...nodes.values()].filter((node) => node.behind).length;
   return [
@@ -90,6 +90,7 @@ function planFactsOf({ frame, nodes, loads, failed }) {
     behind && `${whole(behind)} behind`,
     links,
     failed.length && `${whole(failed.length)} failed`,
+    slowed.length && `${whole(slowed.length)} slowed`,
   ];
 }
 
@@ -237,7 +238,11 @@ function legendOf(shells) {
 export function Page({ snapshot, route, notice, jump }) {
   const Panel = PANELS[view.kind] ?? Overview;
   const { has_orbits, is_lattice } = mesh.scene;
-  const legend = [...legendOf(snapshot?.frame.shells), ...(snapshot?.hasVacant ? SITES : [])];
+  const legend = [
+    ...legendOf(snapshot?.frame.shells),
+    ...(snapshot?.slowed.length ? [["slowed", "slowed"]] : []),
+    ...(snapshot?.hasVacant ? SITES : []),
+  ];
   return (
     <>
       <header>

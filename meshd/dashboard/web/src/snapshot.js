@@ -28,6 +28,7 @@ class Snapshot {
   from = -Infinity;
   until = Infinity;
   failed = []; // pairs of numbers into `names`
+  faulty = []; // such pairs, each followed by its injected fault in words
   soon = [];
   standing = [];
   full = []; // the names of sender and receiver, and the wait in milliseconds
@@ -54,6 +55,7 @@ class Snapshot {
     const loads = new Float32Array(ends.length / 2);
     let open = 0;
     const add = (a, b, link, hasFailed) => {
+      if (link?.fault) this.faulty.push([a, b, link.fault]);
       if (hasFailed) return this.failed.push([a, b]);
       ends[2 * open] = a;
       ends[2 * open + 1] = b;
@@ -94,6 +96,10 @@ class Snapshot {
       const link = this.link(names[a], names[b]);
       if (!link?.standing) add(a, b, link, this.hasFailed(names[a], names[b], begin));
     });
+  }
+
+  get slowed() {
+    return this.faulty.filter(([, , fault]) => fault !== "cut");
   }
 
   indexOf(key) {

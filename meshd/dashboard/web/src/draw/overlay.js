@@ -98,6 +98,7 @@ function drawLinks({ g, look, layout, snapshot }, chosen) {
   if (view.layout === "globe") marks.line(g, legs(snapshot.standing), `rgba(${look.laser},.6)`, 1);
   const full = snapshot.full.map(([a, b]) => [snapshot.indexOf(a), snapshot.indexOf(b)]);
   marks.line(g, legs(full.filter((pair) => !pair.includes(undefined))), look.fail, 7);
+  marks.line(g, legs(snapshot.slowed), look.slow, 6, [0, 12]);
   const own = chosen.length === 2 ? [chosen] : [];
   for (let k = 0; chosen.length === 1 && k < snapshot.ends.length; k++)
     if (snapshot.ends[k] === chosen[0]) own.push([chosen[0], snapshot.ends[k ^ 1]]);
@@ -199,6 +200,11 @@ function drawNames({ g, look, layout, snapshot, route, hover }, names, chosen, l
   const style = frame.hasOrbits ? { colour: look.dim } : { size: 14, weight: 600, away: 15 };
   for (const [i, x, y] of places.slice(0, NAMED_MAX))
     if (!strong.has(i)) names.put(label(i), x, y, style);
+  for (const [a, b, fault] of snapshot.faulty.slice(0, NAMED_MAX)) {
+    const colour = fault === "cut" ? look.fail : look.slow;
+    for (const [p, q] of layout.leg(a, b))
+      names.put(fault, ...mix(p, q, 0.5).slice(0, 2), { colour, weight: 600, away: 14 });
+  }
   for (const [a, b, link] of snapshot.standing.slice(0, NAMED_MAX))
     for (const [p, q] of layout.leg(a, b))
       names.put(ms(link.rtt_ms ?? 0), ...mix(p, q, 0.5).slice(0, 2), { colour: look.dim });

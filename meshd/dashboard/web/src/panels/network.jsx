@@ -29,6 +29,7 @@ const remains = ({ frame }, contact) =>
   `for ${contact.finish >= frame.horizon ? "over " : ""}${duration(contact.finish - view.t)}`;
 const measuredOf = (link) =>
   [
+    link?.fault,
     link?.rtt_ms >= 0 && `${ms(link.rtt_ms)} round trip`,
     link?.bytes_s && `${bytes(link.bytes_s)}/s`,
     ...Object.entries(link?.full_ms ?? {}).map(

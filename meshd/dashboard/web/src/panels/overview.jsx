@@ -65,6 +65,17 @@ export function Overview({ snapshot }) {
   return (
     <>
       <h2>{me ? `The mesh, as ${me} knows it` : "The run"}</h2>
+      <List
+        title="Injected faults"
+        items={faults ?? []}
+        row={(ids, index) => named(ids, fault_kinds?.[index])}
+      />
+      <List
+        title="Failed links"
+        items={snapshot.failed}
+        row={(pair) => named(pair.map((i) => snapshot.names[i]))}
+      />
+      <Problems />
       <p class="sub">
         Click a node, a link or a shard to see why it is as it is. Shift-click a second node for the
         pair.
@@ -81,7 +92,6 @@ export function Overview({ snapshot }) {
           computes all other satellites from their orbits, and does not know whether they are alive.
         </p>
       )}
-      <Problems />
       <List
         title="Full links"
         items={snapshot.full}
@@ -141,16 +151,6 @@ export function Overview({ snapshot }) {
           <Connect />
         </>
       )}
-      <List
-        title="Injected faults"
-        items={faults ?? []}
-        row={(ids, index) => named(ids, fault_kinds?.[index])}
-      />
-      <List
-        title="Failed links"
-        items={snapshot.failed}
-        row={(pair) => named(pair.map((i) => snapshot.names[i]))}
-      />
       <List
         title="Zones with a known load"
         items={mesh.scene.zones}
