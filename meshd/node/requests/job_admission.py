@@ -17,7 +17,12 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
 from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
-from meshd.node.requests.job_sizes import check_sizes, outdated_names, size_warnings
+from meshd.node.requests.job_sizes import (
+    check_sizes,
+    estimate_warnings,
+    outdated_names,
+    size_warnings,
+)
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
@@ -82,7 +87,7 @@ def admit_service(context: RequestContext, spec: JobSpec) -> tuple[JobSpec, list
     """
     warnings = check_keys(spec, "a service")
     spec = admit(context, spec)
-    warnings += candidate_warnings(context, spec)
+    warnings += candidate_warnings(context, spec) + estimate_warnings(spec)
     return spec, warnings + size_warnings(context, spec, _usable_beacons(context, spec))
 
 
@@ -350,9 +355,10 @@ def common_accelerator(context: RequestContext, spec: JobSpec, nodes: list[NodeI
 
 
 def release_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
-    """Return warnings about nodes that cannot honour a job's keys: its memory, or newer ones."""
+    """Return warnings about keys that nodes cannot honour: memory, estimates, or newer ones."""
     is_sized = any(work.limits.size != (1, 0) for work in spec.works)
     sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
+    sizes += estimate_warnings(spec)
     return _guardian_warnings(context, spec) + sizes + reuse_warnings(context, spec)
 
 

@@ -2,6 +2,7 @@
 
 A shard is refused if it exceeds every node's slots or configured memory. If it exceeds only memory
 that nobody configured, it runs with a warning, because `memory_mb` was once only a limit.
+A shard that is expected to outlast its time limit gets a warning too.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from meshd.base.names import some_names
 from meshd.node.requests.context import RequestContext
+from meshd.scheduler.jobs.coordinator.backups import UNSTATED_ESTIMATE_S
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
@@ -27,6 +29,9 @@ from protocols.types import NodeId
 
 _NAMES_LISTED = 3
 """Number of nodes that one message names."""
+
+_WEIGHT_ROUNDING = 0.0005
+"""Largest amount by which `bounded_weights` rounds a shard's weight up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +100,25 @@ def size_warnings(
             f"have: it runs {' or '.join(places)}, and may run out of memory"
         )
     return list(dict.fromkeys(warnings))
+
+
+def estimate_warnings(spec: JobSpec) -> list[str]:
+    """Return a warning for each stage whose longest shard is expected to exceed its time limit."""
+    if spec.piped:  # The estimate of an executor's worker is not a run time.
+        return []
+    warnings = []
+    heaviest = {shard.stage: shard for shard in sorted(spec.shards, key=lambda each: each.weight)}
+    for _, shard in sorted(heaviest.items()):
+        work = spec.work(shard)
+        least_s = work.estimate_s * max(1.0, shard.weight - _WEIGHT_ROUNDING)
+        if work.estimate_s != UNSTATED_ESTIMATE_S and least_s > work.limits.wall_s:
+            subject = f"a run of stage {spec.stage_name(shard)!r}" if spec.stages else "a run"
+            warnings.append(
+                f"{subject} is estimated at {work.estimate_s * shard.weight:,.7g} s, but is killed "
+                f"at its time limit of {work.limits.wall_s:,.7g} s; raise limits.wall_s, or "
+                "correct the estimate"
+            )
+    return warnings
 
 
 def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:

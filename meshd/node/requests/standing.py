@@ -24,7 +24,7 @@ from meshd.core.operator_requests import (
 from meshd.network.files.names import name_fault
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import admit, decode_spec, retirement_warnings
-from meshd.node.requests.job_sizes import check_sizes, size_warnings
+from meshd.node.requests.job_sizes import check_sizes, estimate_warnings, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
@@ -54,7 +54,7 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     members = context.node.router.directory.members
     known = tuple(node for node in (*request.nodes, *kept) if node in members)
     _check_releases(context, known, spec, request)
-    warnings += _check_sizes(context, known, spec)
+    warnings += _check_sizes(context, known, spec) + estimate_warnings(spec)
     if kept:
         names = some_names(sorted(map(context.names.name_of, kept)))
         warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
