@@ -14,7 +14,7 @@ import marshal
 import pickle
 import re
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -26,6 +26,9 @@ import cloudpickle
 from meshd.apps.executor.pickling import CallPickler, Pickled, Reduced, pickled
 from meshd.apps.executor.worker import definitions
 
+COLUMNAR_MEMBERS_MIN = 10_000
+"""Number of members from which a set of uniform tuples is pickled by columns."""
+
 _COMPARED_PARTS = 256
 """Number of objects inside a member of a set, and of bytes of an array, that decide its place."""
 
@@ -34,6 +37,9 @@ _COMPARED_LEVELS = 2
 
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 """The immutable types that contain no other objects."""
+
+_SCALAR_IDS = frozenset(map(id, _SCALARS))
+"""The ids of those types, since a metaclass may make a class unhashable."""
 
 _KERNEL_FOLDER = re.compile(r".*/ipykernel_[0-9]+/")
 """Pattern of the folder in the file name of a notebook's cell, which has a process id."""
@@ -59,16 +65,18 @@ class JobPickles:
 
     def of_function(self, function: object) -> Pickled:
         """Pickle the job's function. Call this before `of_batch`."""
-        digest, reached = _content_hash(function)
+        order = _SetOrder()
+        digest, reached = _hash_and_definitions(function, order)
         # The functions that it uses share its hash, since each may reach the same large globals.
         for _, definition in reached.values():
             if not isinstance(definition, type):
                 self._add(definition, digest)
-        return pickled(function, partial(_CanonicalPickler, self._token_of, self._cells))
+        return pickled(function, partial(_CanonicalPickler, self._token_of, self._cells, order))
 
     def of_batch(self, items: object) -> Pickled:
         """Pickle the items of one shard."""
-        return pickled(items, partial(_CanonicalPickler, self._token_of, dict(self._cells)))
+        cells = dict(self._cells)
+        return pickled(items, partial(_CanonicalPickler, self._token_of, cells, _SetOrder()))
 
     def tokens(self) -> tuple[tuple[str, object], ...]:
         """Return each token in the pickles so far, with its class or function."""
@@ -77,7 +85,7 @@ class JobPickles:
     def _token_of(self, definition: Any) -> str:
         if id(definition) not in self._tokens:
             try:
-                digest, _ = _content_hash(definition)
+                digest = content_hash(definition)
             except (pickle.PicklingError, TypeError):  # Some parts of decorators cannot go alone.
                 digest = definitions.token_of(definition)
             self._add(definition, digest)
@@ -91,10 +99,15 @@ class JobPickles:
         definitions.add_alias(token, definition)
 
 
-def _content_hash(value: object) -> tuple[str, _Numbers]:
+def content_hash(value: object) -> str:
+    """Return a hash of a value with all that it uses, which is the same in every process."""
+    return _hash_and_definitions(value, _SetOrder())[0]
+
+
+def _hash_and_definitions(value: object, order: _SetOrder) -> tuple[str, _Numbers]:
     """Return the hash of a value with all that it uses, and the definitions among that."""
     reached: _Numbers = {}
-    data, _ = pickled(value, partial(_CanonicalPickler, partial(_number, reached), {}))
+    data, _ = pickled(value, partial(_CanonicalPickler, partial(_number, reached), {}, order))
     return blake2b(data, digest_size=16).hexdigest(), reached
 
 
@@ -111,7 +124,11 @@ class _CanonicalPickler(CallPickler):
     """
 
     def __init__(
-        self, token_of: Callable[[Any], str], cell_numbers: _Numbers, *arguments: Any
+        self,
+        token_of: Callable[[Any], str],
+        cell_numbers: _Numbers,
+        order: _SetOrder,
+        *arguments: Any,
     ) -> None:
         super().__init__(*arguments)
         self._token_of = token_of
@@ -119,7 +136,7 @@ class _CanonicalPickler(CallPickler):
         self._interned: dict[type, dict[object, object]] = {str: {}, bytes: {}, tuple: {}}
         self._substitutes: dict[int, tuple[object, object]] = {}
         """The substitute of each tuple and set by its id, together with the original."""
-        self._order = _SetOrder()
+        self._order = order
 
     def persistent_id(self, value: Any) -> object:
         kind = type(value)
@@ -132,11 +149,14 @@ class _CanonicalPickler(CallPickler):
         return None
 
     def _substitute(self, value: Any) -> object:
+        is_large_set = type(value) is not tuple and len(value) >= COLUMNAR_MEMBERS_MIN
+        if is_large_set and (columns := self._order.columns(value)):
+            return Reduced((type(value), (Reduced((zip, columns)),)))
         if type(value) is set:  # It is filled after its creation, since a member may refer to it.
             return Reduced((set, (), self._order.members(value), None, None, set.update))
         if type(value) is frozenset:  # In a cycle, a list of members would be used half filled.
             return Reduced((frozenset, (tuple(self._order.members(value)),)))
-        if all(type(type(each)) is type and type(each) in _SCALARS for each in value):
+        if _SCALAR_IDS.issuperset(map(id, map(type, value))):
             # Unlike `==`, version 2 of `marshal` tells 1 from 1.0. It ignores identity too.
             return self._interned[tuple].setdefault(marshal.dumps(value, 2), value)
         return None
@@ -197,31 +217,85 @@ class _SetOrder:
 
     def __init__(self) -> None:
         self._keys: dict[tuple[int, int], tuple[_SortKey, object]] = {}
+        self._visitors: dict[int, _SortKeyVisitor] = {}
+        self._columns: dict[int, tuple[tuple[Reduced, ...], object]] = {}
 
     def members(self, members: Collection[Any]) -> list[Any]:
         """Return the members of a set in an order that is the same in every process."""
-        if any(all(type(each) is kind for each in members) for kind in (str, int, bytes)):
-            return sorted(members)
-        return sorted(members, key=partial(self.key, _COMPARED_LEVELS))
+        listed = list(members)
+        return _sorted_plainly(listed) or sorted(listed, key=partial(self.key, _COMPARED_LEVELS))
+
+    def columns(self, members: Collection[Any]) -> tuple[Reduced, ...]:
+        """Return the columns of a set of uniform tuples of scalars, or nothing for another set."""
+        if id(members) not in self._columns:
+            rows = _sorted_plainly(list(members)) if type(next(iter(members))) is tuple else []
+            width = len(rows[0]) if rows else 0
+            columns = (_packed([row[index] for row in rows]) for index in range(width))
+            self._columns[id(members)] = (tuple(columns), members)
+        return self._columns[id(members)][0]
 
     def key(self, levels: int, member: object) -> _SortKey:
         """Return a member's sort key, which covers `levels` levels of the sets inside it."""
         if (id(member), levels) not in self._keys:
-            visitor = _SortKeyVisitor(self, levels)
-            with suppress(Exception):  # The real pickle reports a member that cannot be pickled.
-                visitor.dump(member)
-            self._keys[id(member), levels] = (visitor.key, member)
+            if levels not in self._visitors:
+                self._visitors[levels] = _SortKeyVisitor(self, levels)
+            self._keys[id(member), levels] = (self._visitors[levels].key_of(member), member)
         return self._keys[id(member), levels][0]
+
+
+def _packed(column: list[Any]) -> Reduced:
+    """Pickle scalars of one type at once, which saves a call of `persistent_id` for each."""
+    if type(column[0]) in (str, bytes, complex):  # `pickle` memoizes these by their identity.
+        interned: dict[bytes, object] = {}
+        column = [interned.setdefault(marshal.dumps(each, 2), each) for each in column]
+    return Reduced((pickle.loads, (pickle.dumps(column, pickle.HIGHEST_PROTOCOL),)))
+
+
+def _sorted_plainly(values: list[Any]) -> list[Any]:
+    """Sort values by `_plain_keys`, or return an empty list if they have none."""
+    keys = _plain_keys(values, _COMPARED_PARTS - 1) or []
+    return [values[index] for index in sorted(range(len(keys)), key=keys.__getitem__)]
+
+
+def _plain_keys(values: Sequence[Any], width_max: int) -> Sequence[Any] | None:
+    """Return cheap keys that sort as those of `_SortKeyVisitor` do, or None if there are none.
+
+    They exist for scalars of one type, and for tuples with up to `width_max` columns of those.
+    """
+    if len(set(map(id, map(type, values)))) != 1:
+        return None
+    kind = type(values[0])
+    if id(kind) in _SCALAR_IDS:
+        return values if kind in (str, bytes, int) else list(map(repr, values))
+    if kind is not tuple or not 0 < len(values[0]) <= width_max or len(set(map(len, values))) > 1:
+        return None
+    columns = []
+    for index in range(len(values[0])):
+        if (keys := _plain_keys([row[index] for row in values], 0)) is None:
+            return None
+        columns.append(keys)
+    return list(zip(*columns, strict=True))
 
 
 class _SortKeyVisitor(cloudpickle.Pickler):  # type: ignore[misc]
     """Visits the first objects of a pickle, and collects a sort key from them."""
 
     def __init__(self, order: _SetOrder, levels: int) -> None:
-        super().__init__(io.BytesIO())
+        self._file = io.BytesIO()
+        super().__init__(self._file)
         self._order = order
         self._levels = levels
         self.key: _SortKey = []
+
+    def key_of(self, member: object) -> _SortKey:
+        """Return a member's sort key, which does not depend on the members visited before."""
+        self.key = []
+        self._file.seek(0)
+        self.clear_memo()
+        self.globals_ref.clear()
+        with suppress(Exception):  # The real pickle reports a member that cannot be pickled.
+            self.dump(member)
+        return self.key
 
     def persistent_id(self, value: Any) -> bool | None:
         """Add an object to the key, and return None if its parts are to be visited too."""

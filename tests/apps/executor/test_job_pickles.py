@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from meshd.apps.executor import job_pickles
 from meshd.apps.executor.job_pickles import JobPickles
 from meshd.apps.executor.pickling import Reduced
 from meshd.apps.executor.worker.batch import RESULTS_MAGIC, unpickle
@@ -137,6 +138,34 @@ def test_set_that_its_member_refers_to_stays_one_object(kind: type) -> None:
     assert loaded.group is group
 
 
+@pytest.mark.parametrize(
+    ("members", "picklers"),
+    [
+        ({divmod(n, 7) for n in range(-50, 50)}, 0),
+        ({(n / 3, str(n), None) for n in range(-50, 50)}, 0),
+        ({n / 3 for n in range(-50, 50)}, 0),
+        ({(n % 3 or None, ("a", "b"), (n,) * (n % 4)) for n in range(50)}, 1),
+    ],
+)
+def test_sets_keep_their_order_without_a_pickler_for_each_member(members, picklers) -> None:
+    order = job_pickles._SetOrder()
+    expected = sorted(members, key=lambda each: job_pickles._SetOrder().key(2, each))
+    assert order.members(members) == expected
+    assert len(order._visitors) == picklers
+
+
+@pytest.mark.parametrize("kind", [set, frozenset])
+def test_large_set_of_tuples_is_pickled_reproducibly_by_columns(kind: type, monkeypatch) -> None:
+    monkeypatch.setattr(job_pickles, "COLUMNAR_MEMBERS_MIN", 100)
+    rows = [(n, n / 3, "land") for n in range(100)]
+    data = batch(*[kind(rows)] * 2)
+    assert b"zip" in data
+    assert data == batch(*[kind(map(tuple, json.loads(json.dumps(rows[::-1]))))] * 2)
+    first, second = unpickle(data)
+    assert first is second and type(first) is kind and repr(sorted(first)) == repr(rows)
+    assert unpickle(batch(kind([*rows, (1,)]))) == [{*rows, (1,)}]
+
+
 def test_instances_return_with_the_callers_own_classes_even_if_those_look_alike() -> None:
     classes = [type("Row", (), {"gain": gain}) for gain in (1, 1, 2)]
     job = JobPickles()
@@ -146,7 +175,9 @@ def test_instances_return_with_the_callers_own_classes_even_if_those_look_alike(
 
 
 @pytest.mark.long
-def test_jobs_with_equal_classes_each_return_their_own_until_forgotten() -> None:
+def test_jobs_with_equal_classes_each_return_their_own_until_forgotten(monkeypatch) -> None:
+    # Otherwise each job would parse and carry the whole package of tests.
+    monkeypatch.setattr("meshd.client.function_job._modules_of", lambda _: {})
     classes = {id: type("Row", (), {}) for id in ("first", "second")}
     for id, cls in classes.items():
         built = build_function_job(Job(function=type, items=[cls()]), Path())
