@@ -24,8 +24,9 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from meshd.apps.executor.inheritance import interpreter_environment
+from meshd.apps.executor.inheritance import Inheritance, interpreter_environment
 from meshd.apps.executor.job_pickles import JobPickles
+from meshd.apps.executor.job_settings import check_settings
 from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Pickled, stored_values
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
@@ -124,7 +125,8 @@ def build_function_job(job: Job, folder: Path, hash_seed: str = "") -> BuiltJob:
     for shard, (begin, end) in zip(shards, pairwise(bounds), strict=True):
         pickles.append(_pickle(pickler.of_batch, items[begin:end], "items"))
         shard["input"] = built.blobs.add(Content.of(pickles[-1]))
-    for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, _application(pickles))):
+    application = _application(pickles, Inheritance(environment, {}))
+    for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, application)):
         built.spec["files"].append({"path": path, "cid": built.blobs.add(Content.of(data))})
     if built.blobs.parts:
         built.spec["parts"] = built.blobs.parts
@@ -210,13 +212,16 @@ def _pickle(dump: Callable[[object], Pickled], value: object, key: str) -> bytes
     return data
 
 
-def _application(pickles: Sequence[bytes]) -> bytes:
+def _application(pickles: Sequence[bytes], inheritance: Inheritance) -> bytes:
     """Return the zip application of the first pickle, with the own modules that any refers to."""
+    modules = _modules_of(pickles)
     members = {
         "__main__.py": _MAIN.encode(),
         "function.pickle": pickles[0],
-        "modules.pickle": pickle.dumps(_modules_of(pickles)),
+        "modules.pickle": pickle.dumps(modules),
     }
+    if changed := check_settings(inheritance, pickles, modules):
+        members["settings.txt"] = repr(changed).encode()  # This puts them into the shards' keys.
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as application:
         for path, contents in members.items():

@@ -58,6 +58,8 @@ def interpreter_environment(default_seed: int) -> dict[str, str]:
 class Inheritance:
     """The settings that one executor's workers take over, and the warnings about the rest.
 
+    A job with a function uses only the warnings.
+
     Args:
         given: The environment variables that the user has passed in `env`.
         defaults: The other environment variables of a worker.
@@ -125,12 +127,21 @@ class Inheritance:
             paths.setdefault(name, []).append(path)
         return paths
 
-    def on_fingerprints(self, fingerprints: dict[tuple[str, str], int]) -> None:
-        """Warn of the variables that have other values on a worker."""
-        for (module, path), value in fingerprints.items():
-            if value != self._fingerprints[module, path]:
-                message = f"the script has changed {module}.{path}, but workers import {module}"
-                self.warn(f"{message} afresh; make the change in an initializer too")
+    def on_fingerprints(
+        self, fingerprints: Mapping[tuple[str, str], int | None], place: str = "an initializer"
+    ) -> list[tuple[str, str]]:
+        """Warn of the variables that have other values on a worker, and return them.
+
+        Args:
+            fingerprints: The worker's fingerprints by module and path, or None for unknown ones.
+            place: Where the user should repeat the change.
+        """
+        changed = [key for key, value in fingerprints.items() if value != self._fingerprints[key]]
+        for module, path in changed:
+            verb = "may have" if fingerprints[module, path] is None else "has"
+            message = f"the script {verb} changed {module}.{path}, but workers import {module}"
+            self.warn(f"{message} afresh; make the change in {place} too")
+        return changed
 
 
 def _assigned_variables() -> set[str]:

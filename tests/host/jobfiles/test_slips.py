@@ -63,4 +63,6 @@ def test_every_kind_of_job_warns_about_the_file_of_its_region(tmp_path, caplog):
         build_function_job(Job(function=abs, items=[1], placement=placement), tmp_path)
     parsed = checked(Job(command=("true",), placement=placement).to_document(), tmp_path)
     expected = f"{path}: skipped 1 feature that has no geometry"
-    assert [*caplog.messages, *parsed.warnings] == [expected] * 3
+    # Other tests leave environment variables and seeds behind, of which a function's job warns.
+    logged = [message for message in caplog.messages if "not reach the workers" not in message]
+    assert [*logged, *parsed.warnings] == [expected] * 3
