@@ -108,7 +108,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     catalog: Annotated[tuple[Text, ...], Meta(max_length=1_024)] = ()
     """Files or folders of orbital elements or ephemerides, used instead of `constellation`."""
     stations: tuple[Text, ...] = ()
-    """Ground stations, as cities, NAME=LAT,LON,METRES or CSV files. Every node must list the same
+    """Ground stations, as cities, NAME=LAT,LON,METRES or files. Every node must list the same
     stations in the same order.
     """
     bookings: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()

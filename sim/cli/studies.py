@@ -49,7 +49,8 @@ Gateways: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--stations",
-        help="Gateway locations: city names, NAME=LAT,LON in degrees, or a CSV file. Repeatable.",
+        help="Gateway locations: city names, NAME=LAT,LON in degrees, or a CSV or GeoJSON file. "
+        "Repeatable.",
     ),
 ]
 Out: TypeAlias = Annotated[
