@@ -365,7 +365,7 @@ def _instant_of(at: When, zero: Instant) -> Instant:
     if isinstance(at, str) and (at.startswith("+") or "-" in at):
         return parse_time(at, zero)
     if isinstance(at, np.datetime64):  # A contact's bounds need the nanoseconds too.
-        return datetime_ns(from_numpy(at)) + span_ns(at - np.datetime64(at, "us"))
+        return datetime_ns(from_numpy(at)) + span_ns(at - at.astype("datetime64[us]"))
     if isinstance(at, datetime):
         return datetime_ns(at)
     return unix_instant(at) or zero + span_ns(at)

@@ -130,7 +130,8 @@ class _PlannedLinks:
         places = lattice.positions(np.append(sites, np.maximum(peers, 0)), self._at)
         starts = places[: len(sites)].repeat(peers.shape[1], axis=0)
         delays = light_times_ns(np.linalg.norm(starts - places[len(sites) :], axis=1))
-        rows = zip(sites, peers.tolist(), delays.reshape(peers.shape).tolist(), strict=True)
+        delay_rows = (row.tolist() for row in delays.reshape(len(sites), peers.shape[1]))
+        rows = zip(sites, peers.tolist(), delay_rows, strict=True)
         return {
             start: {end: ns for end, ns in zip(ends, delays_ns, strict=True) if end >= 0}
             for start, ends, delays_ns in rows

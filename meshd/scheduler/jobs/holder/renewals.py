@@ -53,7 +53,8 @@ class Renewals:
 
     def end_quiet(self, shard: HeldShard, now: Instant) -> None:
         """Return to frequent renewals of a lease, because it has a result or a new epoch."""
-        if self._quiet and self._quiet.pop(shard.lease, None):
+        if self._quiet and shard.lease in self._quiet:
+            del self._quiet[shard.lease]
             self.due_by(now + renewal_ns(shard.offer))
 
     def review_quiet(self, now: Instant) -> None:
