@@ -312,7 +312,8 @@ class RealEnvironment(ExperimentEnvironment):
         for a, b, _ in self._cables:
             ends = (self.endpoint_of(a), self.endpoint_of(b))
             is_cut = not self.medium.is_connected(*ends)
-            if is_cut or impairment_between(self.medium.impairments, *ends):
+            impairment = impairment_between(self.medium.impairments, *ends)
+            if is_cut or impairment:
                 faults[frozenset((ids[a], ids[b]))] = "cut" if is_cut else "disturbed"
         return faults
 
