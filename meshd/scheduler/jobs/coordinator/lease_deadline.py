@@ -172,7 +172,7 @@ class LeaseDeadlines:
         News of a failure travels only a few hops in a lattice, and late over passes or thin links.
         """
         router = self._router
-        if node == self._me or router.geometry.is_lattice:
+        if node == self._me or router.gossip_hops is not None:
             return None
         if self.thin_allowance_ns(node, now) or self.is_intermittent(node, now):
             return None
