@@ -14,6 +14,7 @@ import pytest
 
 from meshd.client import AsyncMesh, Job, Letter
 from meshd.client.machine import CallCancelled, CancelToken, ClientMachine
+from protocols.cid import cid_of
 from tests import patience
 
 METHODS = [name for name in vars(AsyncMesh) if not name.startswith("_")]
@@ -21,6 +22,7 @@ ARGUMENTS = {
     "job": Job(command=["true"]),
     "body": b"x",
     "content": b"x",
+    "cid": cid_of(b"x"),
     "letter": Letter(1, "", "", "", "", "", b""),
 }
 """The values of the required arguments that are not strings."""
@@ -57,6 +59,7 @@ def wait_for_hang_up(channel: socket.socket) -> None:
 def test_a_cancelled_call_ends(
     name: str, backend: str, server: socket.socket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.chdir(tmp_path)
     method = getattr(client_of(server), name)
     arguments = [
         (ARGUMENTS | {"folder": tmp_path}).get(key, "x")

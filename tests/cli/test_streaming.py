@@ -69,7 +69,7 @@ class FakeClient(Client):
 
 @pytest.mark.parametrize(("letter", "count"), [("x", 0), ("x", 300_000), ("y", 3)])
 def test_job_run_streams_what_follows_its_live_output(tmp_path, monkeypatch, letter, count):
-    log = [{"stdout_offset": 0, "text": letter * count}]
+    log = [{"shard": 0, "copy": 0, "node": "a", "stdout_offset": 0, "text": letter * count}]
     monkeypatch.setattr(job_run, "followed_log", lambda *_, live: log)
     client = FakeClient(tmp_path)
     with (tmp_path / "out").open("w") as out, redirect_stdout(out):

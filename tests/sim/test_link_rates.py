@@ -94,7 +94,7 @@ def test_rates_are_written_back() -> None:
     assert parse_scenario(to_toml(scenario)) == scenario
 
 
-@pytest.mark.parametrize("rate", [0, -1, 0.5, float("inf"), float("nan"), "4kbps"])
+@pytest.mark.parametrize("rate", [0, -1, 0.5, float("inf"), float("nan"), "4kg", "0.5b/s"])
 def test_a_rate_is_a_finite_number_of_at_least_one_bit_per_second(rate: object) -> None:
     with pytest.raises(ScenarioError, match=r"cables\[0\].back_rate_bps"):
         pair_with(cables=[UNEQUAL | {"back_rate_bps": rate}])
