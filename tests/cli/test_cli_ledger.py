@@ -53,7 +53,9 @@ def test_each_transfer_is_kept_once_when_the_first_daemon_dies(homes, tmp_path: 
         list(asking)
 
     last = homes["node-5"]
-    service(last, "ask", "ledger", "opening", "--id", "opening")
+    repeat = meshd("service", "ask", "ledger", "opening", "--id", "opening", home=last)
+    assert repeat.code == 0  # The state that answered it is superseded, and may be evicted.
+    assert repeat.out == "opening\n" or (not repeat.out and "was applied in turn" in repeat.err)
     clash = meshd("service", "ask", "ledger", "other", "--id", "opening", home=last)
     assert clash.code != 0 and "request-exists" in clash.err
     transfer(last, ["closing"])
