@@ -179,7 +179,7 @@ def test_no_help_shows_an_old_spelling() -> None:
 
 
 @pytest.mark.long
-def test_only_the_upgrade_guide_and_the_table_have_old_spellings() -> None:
+def test_only_the_page_on_earlier_releases_and_the_table_have_old_spellings() -> None:
     sources = [path for name in ("meshd", "sim") for path in (ROOT / name).rglob("*.py")]
     sources += (ROOT / "meshd/dashboard/web/src").rglob("*.jsx")
     found = {
@@ -187,7 +187,8 @@ def test_only_the_upgrade_guide_and_the_table_have_old_spellings() -> None:
         for path in (*PAGES, *sources)
         if (old := old_spellings_in(path.read_text(encoding="utf-8")))
     }
-    assert found.pop("meshd/cli/old_spellings.py") and found.pop("docs/guide/upgrade.md")
+    assert found.pop("meshd/cli/old_spellings.py")
+    assert found.pop("docs/reference/earlier-releases.md")
     assert found == {}
 
 

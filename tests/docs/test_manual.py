@@ -196,8 +196,8 @@ def test_only_the_pages_on_upgrades_name_a_release() -> None:
     assert naming == {"upgrade.md", "earlier-releases.md"}
 
 
-def test_the_upgrade_guide_lists_every_earlier_spelling() -> None:
-    page = (ROOT / "docs/guide/upgrade.md").read_text(encoding="utf-8")
+def test_the_reference_lists_every_earlier_spelling() -> None:
+    page = (ROOT / "docs/reference/earlier-releases.md").read_text(encoding="utf-8")
     options = {old for renamed in OLD_OPTIONS.values() for old in renamed}
     named = set(re.findall(r"`(-[\w-]+)[` ]", page)) | set(re.findall(r"`([^`]+)`", page))
     assert sorted({*OLD_COMMANDS, *options} - named) == []
