@@ -128,7 +128,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
 }
 """Subjects that look for regressions since the latest release.
 
-They run only when named, and are never written to the manual, which describes only this commit.
+They run only when named, and are never written to the manual, which does not compare releases.
 """
 
 SLOW = (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from meshd.base.distribution import installed_version
 from tests.bench.measure import ROOT
 
 PAGE = ROOT / "docs" / "benchmarks.md"
@@ -17,6 +19,9 @@ PAGE = ROOT / "docs" / "benchmarks.md"
 
 END = "<!-- end -->"
 """The marker that closes a generated section of the page."""
+
+RELEASE_LABEL = re.compile(r"^Figures of release \d+\.\d+\.\d+(?:, .+)?:$", re.MULTILINE)
+"""The line above a table of measurements that names the release which was measured."""
 
 
 class MarkdownConsole(Console):
@@ -43,7 +48,10 @@ class MarkdownConsole(Console):
 
 
 def write_section(subject: str, machine: str, text: str, page: Path = PAGE) -> None:
-    """Replace a subject's section of the page with its command, the machine and `text`.
+    """Replace a subject's section of the page with a label and `text`.
+
+    The label names the installed release, the command and the machine. A development version
+    counts as the release that it will become.
 
     Raises:
         AssertionError: If the page has no markers for the subject.
@@ -52,5 +60,7 @@ def write_section(subject: str, machine: str, text: str, page: Path = PAGE) -> N
     before, mark, rest = page.read_text(encoding="utf-8").partition(begin)
     assert mark and END in rest, f"{page} has no place for {subject}"
     after = rest[rest.index(END) :]
-    section = f"`make bench ARGS={subject}` on {machine}:\n\n{text}\n"
+    release = installed_version().partition(".dev")[0]
+    label = f"Figures of release {release}, from `make bench ARGS={subject}` on {machine}:"
+    section = f"{label}\n\n{text}\n"
     page.write_text(before + begin + section + after, encoding="utf-8")

@@ -10,8 +10,52 @@ import pytest
 from rich.console import Console
 
 from tests.bench import __main__ as bench
-from tests.bench.benchmark_page import PAGE, MarkdownConsole, write_section
+from tests.bench.benchmark_page import END, PAGE, RELEASE_LABEL, MarkdownConsole, write_section
 from tests.bench.measure import Row, measure_process, show_rows
+
+NOT_MEASURED = ("| table | what it shows |", "| action | node |")
+"""The beginnings of tables that hold a legend or a worked example instead of measurements."""
+
+
+def unlabelled_tables(text: str) -> list[str]:
+    """Return the tables that neither follow a label nor share a generated section with one."""
+    text = re.sub(rf"(?m)-->\n{RELEASE_LABEL.pattern}(?s:.*?){END}", "", text)
+    return [
+        table
+        for before, table in re.findall(r"(?m)^(.*)\n\n(?=((?:\|.*\n)+))", text)
+        if not RELEASE_LABEL.match(before) and not table.startswith(NOT_MEASURED)
+    ]
+
+
+def is_numeric(table: str) -> bool:
+    """Return whether most cells begin with a number, apart from the first row and column."""
+    cells = [cell for row in table.splitlines()[2:] for cell in row.split("|")[2:-1]]
+    return sum(bool(re.match(r" *[-+]?\d", cell)) for cell in cells) > len(cells) / 2
+
+
+def test_every_table_of_benchmarks_names_its_release() -> None:
+    assert unlabelled_tables(PAGE.read_text(encoding="utf-8")) == []
+
+
+def test_every_table_of_a_study_names_its_release() -> None:
+    """The campaign on the page about faults names its commit instead."""
+    for page in (*PAGE.parent.glob("research/*.md"), *PAGE.parent.glob("simulation/*.md")):
+        if page.name != "faults.md":
+            tables = unlabelled_tables(page.read_text(encoding="utf-8"))
+            assert list(filter(is_numeric, tables)) == [], page
+
+
+@pytest.mark.parametrize("version", ["1.2.0", "1.2.0.dev0"])
+def test_written_tables_get_the_installed_release(
+    version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.bench.benchmark_page.installed_version", lambda: version)
+    page = tmp_path / "page.md"
+    page.write_text(f"<!-- make bench ARGS=sky -->\n\n| old |\n{END}\n\n| by hand |\n")
+    assert unlabelled_tables(page.read_text()) == ["| old |\n", "| by hand |\n"]
+    write_section("sky", "a machine", "| first |\n\n| second |", page)
+    assert "release 1.2.0, from `make bench ARGS=sky` on a machine:" in page.read_text()
+    assert unlabelled_tables(page.read_text()) == ["| by hand |\n"]
 
 
 def test_every_subject_has_its_place() -> None:

@@ -26,6 +26,7 @@ from meshd.host.jobfiles.schema import Job
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from sim.research.fleet.assumptions import parse_assumptions
 from sim.scenario.files import parse_scenario
+from tests.bench.benchmark_page import RELEASE_LABEL
 from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT
 from tests.docs.reference_pages import PAGES as GENERATED
 from tests.docs.reference_pages import REFERENCE
@@ -190,9 +191,11 @@ def test_the_readme_is_short() -> None:
 
 
 def test_only_the_pages_on_upgrades_name_a_release() -> None:
+    """Other pages may do so only in the label of a table of measurements."""
     release = re.compile(r"(?<![\d.])(?<!satgenpy )(?<!itur )0\.[1-9]\.0(?!\.?\d)")
     pages = (ROOT / "README.md", *HAND_WRITTEN)
-    naming = {page.name for page in pages if release.search(page.read_text(encoding="utf-8"))}
+    texts = {page: RELEASE_LABEL.sub("", page.read_text(encoding="utf-8")) for page in pages}
+    naming = {page.name for page, text in texts.items() if release.search(text)}
     assert naming == {"upgrade.md", "earlier-releases.md"}
 
 
