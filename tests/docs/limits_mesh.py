@@ -148,6 +148,11 @@ BLOBS = (
 
 LINKS = (
     Limit("orbit states in a daemon's extended plan", "meshd.daemon:STATES_MAX"),
+    Limit(
+        "extra time for which a busy node's load beacon stays valid",
+        "meshd.scheduler.placement:BEACON_HOLD_MAX_NS",
+        "ns",
+    ),
     Limit("size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"),
     Limit(
         "links of one daemon",

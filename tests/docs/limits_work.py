@@ -171,6 +171,17 @@ JOBS = (
         "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
     ),
     Limit("turns in the log of a service", "meshd.scheduler.jobs:LOGGED_TURNS_MAX"),
+    Limit("requests in one turn of a service", "meshd.scheduler.jobs:TAKEN_MAX"),
+    Limit(
+        "states and new programs of services that a node keeps for transfers in progress",
+        "meshd.scheduler.jobs:BLOB_LEASES_MAX",
+    ),
+    Limit("services that one node reports as ended by a revocation", "protocols:STARTED_MAX"),
+    Limit(
+        "standard error that a shard logs from its start, and again from its end",
+        "meshd.host.workers:STDERR_BYTES_MAX",
+        "bytes",
+    ),
     Limit(
         "request ids that a service with guardians remembers, at least",
         "meshd.scheduler.jobs:SEALED_IDS_MIN",
