@@ -21,6 +21,7 @@ from meshd.scheduler.placement.constraints import (
     missing_features,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
+from protocols import abilities
 from protocols.errors import MeshError
 from protocols.features import NodeMemory, guardian_features, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
@@ -41,6 +42,13 @@ class NodeSize:
     name: str
     slots: int
     memory: NodeMemory
+    reserves: bool
+    """Whether the node's release reserves memory, and therefore reports any limit that it has."""
+
+    def has_memory(self, limits: Limits) -> bool:
+        """Return whether a shard is known to fit. Only simulated nodes have unlimited memory."""
+        is_unlimited = self.reserves and not self.memory.size_mb
+        return is_unlimited or self.memory.size_mb >= limits.reservation_mb
 
     def may_run(self, limits: Limits) -> bool:
         """Return whether a shard may run on the node, if need be beyond its detected memory."""
@@ -83,7 +91,7 @@ def size_warnings(
                 "unknown here: if none is that large, the job waits until its deadline"
             )
         able = [node for node in nodes if node.may_run(limits)]
-        unsure = [node for node in able if node.memory.size_mb < limits.reservation_mb]
+        unsure = [node for node in able if not node.has_memory(limits)]
         if not unsure or len(able) - len(unsure) >= spec.voters:
             continue
         known = [node for node in unsure if node.memory.size_mb]
@@ -149,7 +157,12 @@ def _possible_nodes(
     router = context.node.router
     refusal = PlacementConstraints(router).permanent_check(spec, replace(work, limits=Limits()))
     return [
-        NodeSize(context.names.name_of(node), beacon.slots, memory_in(advertised_by(router, node)))
+        NodeSize(
+            context.names.name_of(node),
+            beacon.slots,
+            memory_in(advertised_by(router, node)),
+            router.directory.supports(node, abilities.RESERVATIONS),
+        )
         for node, beacon in beacons.items()
         if offers_kind(beacon, work.kind) and not refusal(node)
     ]
