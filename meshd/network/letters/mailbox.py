@@ -113,6 +113,10 @@ class Mailbox:
         """Return the unread letter with this mailbox number, or None if there is none."""
         return self._unread.get(number)
 
+    def senders(self) -> set[NodeId]:
+        """Return the nodes that have sent the unread letters."""
+        return {stored.source for stored in self._unread.values()}
+
     def out_of_order(self) -> tuple[StoredLetter, ...]:
         """Return the letters that are held back until earlier letters of their stream arrive."""
         return tuple(stored for early in self._early.values() for stored in early.values())

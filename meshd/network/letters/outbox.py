@@ -148,7 +148,9 @@ class LetterOutbox:
     def lacks_route(self, letter: PacketId) -> NodeId | None:
         """Return a letter's destination if its latest copy found no route, or else None."""
         sending = self._sending.get(letter)
-        return sending.posted.destination if sending and sending.loss_code == "no-route" else None
+        if sending and sending.loss_code in ("no-route", "unknown-node"):
+            return sending.posted.destination
+        return None
 
     def expires_at(self, posted: PostedLetter) -> Instant:
         """Return the date from which receivers refuse a letter, corrected for a wrong clock."""

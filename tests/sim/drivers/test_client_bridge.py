@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from meshd.client import AsyncMesh, Job, MeshError, NotFound
+from meshd.client import AsyncMesh, Job, Limits, MeshError, NotFound
 from sim import Simulation
 from sim.drivers import client_bridge
 from sim.drivers.client_bridge import SimulatedMachine
@@ -149,3 +149,28 @@ def test_a_client_is_refused_on_the_wrong_side_of_a_program(pair):
         asyncio.run(escaped[0].status())
     with pytest.raises(Unsupported, match="only in a program"):
         trio.run(escaped[0].status)
+
+
+def test_a_restarted_node_replies_to_a_sender_that_it_has_not_heard_of_again():
+    cables = [{"between": ["a", "b"]}, {"between": ["b", "c"]}]
+    with Simulation(PAIR | {"members": ["a", "b", "c"], "cables": cables}) as line:
+        line.run_for(5)
+        line.client("a").send("c", b"question")
+        line.kill("b")
+        line.kill("c")
+        line.start("c")
+        client = line.client("c")
+        [letter] = client.read()
+        warnings: list[str] = []
+        with pytest.raises(MeshError) as failure:
+            client.send(letter.node, b"too early", lifetime_s=30, warn=warnings.append)
+        assert failure.value.code == "expired"
+        assert "[no-route]" in warnings[0]
+        client.send(letter.name, b"answer", wait=False)
+        line.start("b")
+        assert [each.body for each in line.client("a").read(wait_s=60)] == [b"answer"]
+
+
+def test_nodes_with_unlimited_memory_cause_no_warning(pair, caplog):
+    pair.client("a").submit(Job(command=["true"], limits=Limits(memory_mb=64), guardians=1))
+    assert not caplog.messages
