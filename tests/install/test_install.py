@@ -20,6 +20,7 @@ from meshd.examples import DIGITS
 from meshd.orbits.kernels.cache import cache_folder
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT
+from tests.docs.page_reader import faults_of
 from tests.install.lower_bounds import SMOKE_TESTS, lower_bounds
 
 
@@ -100,9 +101,9 @@ def test_the_line_for_uv_runs_a_job(
 @pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.parametrize("origin", ["wheel", "git"])
-def test_a_wheel_and_a_git_url_run_the_demo_without_the_checkout(
-    origin: str, sources: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_wheel_and_a_git_url_run_the_demo_and_a_tutorial_without_the_checkout(
+    origin, sources, tmp_path, tmp_path_factory, monkeypatch
+):
     monkeypatch.setenv("UV_SYSTEM_CERTS", "1")
     uv = (sys.executable, "-m", "uv")
     if origin == "wheel":
@@ -123,6 +124,10 @@ def test_a_wheel_and_a_git_url_run_the_demo_without_the_checkout(
     assert job["completed"] == job["shards"] and job["matches_local"]
     run(commands / "meshsim", "run", "quickstart", cwd=tmp_path)
     assert list(tmp_path.glob("runs/**/*.html"))
+    run(*uv, *install, "pytest", cwd=tmp_path)
+    tutorial = [block for block in BLOCKS if block.page == "docs/tutorials/application.md"]
+    assert tutorial
+    assert faults_of(tutorial, tmp_path_factory.mktemp("r"), commands) == []
 
 
 @pytest.mark.extended
