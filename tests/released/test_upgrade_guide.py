@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -39,6 +40,9 @@ if "up" in sys.orig_argv:
 
 OLD_JOBS = [f"old-{number}" for number in range(2 * RECENT_JOBS)]
 """The ids of jobs that end between the upgrade and the rollback. The first ones are archived."""
+
+ENTRIES = [f"entry-{number}" for number in range(20)]
+"""Enough requests to give a service with guardians a format that release 0.7.0 refuses."""
 
 
 class Machine:
@@ -108,12 +112,15 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
             meshd("down", home=machine.home)
 
 
-def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[str, Machine]:
+def roll(
+    machines: list[Machine], tree: Path, version: str, label: str, guarded: str
+) -> dict[str, Machine]:
     """Move each machine to a release while jobs run, and return the sink of each job.
 
     One job cannot end before the last machine has moved. Each machine also accepts a short job
     just before its daemon stops, when every machine publishes a file for the standing job. The
-    second machine uses `meshd restart`. After each move, the service `plain` gets an entry.
+    second machine uses `meshd restart`. After each move, the service `plain` gets an entry, and so
+    does the service with guardians that `guarded` names.
     """
     gate = machines[0].home.parent / label
     sinks = {f"{label}-long": machines[2]}
@@ -135,6 +142,7 @@ def roll(machines: list[Machine], tree: Path, version: str, label: str) -> dict[
         machine.run("doctor")
         assert Mesh(machine.home).status()["version"] == version
         machines[0].append("plain", job)
+        machine.append(guarded, job)
     gate.touch()
     return sinks
 
@@ -174,32 +182,51 @@ def check_old_jobs(machine: Machine) -> None:
         assert meshd("job", "result", job, home=machine.home).out == f"{job}\n"
 
 
+def resume_from_saved_state(machine: Machine, name: str) -> None:
+    """Start a ledger that reads the file `saved` while its state is empty."""
+    script = 'grep "" || cat saved; for entry; do echo "$entry"; done'
+    ledger = Job(command=["sh", "-c", script, "ledger"], files=["saved"])
+    Mesh(machine.home).start_service(name, ledger, guardians=3, folder=machine.home.parent)
+
+
 def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]):
     a, b, c = machines
     copy = Job(command=["sh", "-c", "sleep 1; cat"])
     Mesh(a.home).start_standing("copy", copy, "raw/*", list("abc"))
     a.start_ledger("plain")
     a.append("plain", "first")
-    sinks = roll(machines, ROOT, installed_version(), "upgrade")
+    a.start_ledger("busy", "--guardians", "3")
+    b.append("busy", "first")
+    sinks = roll(machines, ROOT, installed_version(), "upgrade", "busy")
     check_work(a, sinks)
+    for entry in ENTRIES:
+        saved = c.append("busy", entry)
+    assert saved == ["first", "upgrade-a", "upgrade-b", "upgrade-c", *ENTRIES]
+    c.run("service", "stop", "busy")
+    c.run("service", "state", "busy", "-o", "saved")
 
     archive_jobs(a)
     for name in ("stopped", "guarded"):
         a.start_ledger(name, "--guardians", "3")
         assert b.append(name, "before") == ["before"]
     c.run("service", "stop", "stopped")
-    sinks |= roll(machines, released_tree(LATEST), RELEASES[LATEST].reported, "rollback")
+    sinks |= roll(machines, released_tree(LATEST), RELEASES[LATEST].reported, "rollback", "guarded")
     check_work(a, sinks)
     check_old_jobs(a)
-    assert b.append("guarded", "between") == ["before", "between"]
+    entries = ["before", "rollback-a", "rollback-b", "rollback-c", "between"]
+    assert b.append("guarded", "between") == entries
+    resume_from_saved_state(a, "busy")
+    assert b.append("busy", "resumed") == [*saved, "resumed"]
 
     for machine in machines:
         machine.install(ROOT)
         machine.run("restart")
         machine.await_others()
-    assert c.append("guarded", "after") == ["before", "between", "after"]
+    assert c.append("guarded", "after") == [*entries, "after"]
+    assert c.append("busy", "after") == [*saved, "resumed", "after"]
     assert Mesh(a.home).service("stopped")["status"] == "stopped"
     check_old_jobs(a)
     for machine in machines:
         log = (machine.home / "daemon.log").read_text(encoding="utf-8")
-        assert [word for word in ("Traceback", "row-set-aside", "bad-") if word in log] == []
+        assert [word for word in ("Traceback", "bad-") if word in log] == []
+        assert set(re.findall(r"row-set-aside key=([^@ ]*)", log)) == {"service-guard/busy"}
