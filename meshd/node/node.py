@@ -44,6 +44,7 @@ from meshd.core import (
 from meshd.core.commits import worker_orders_first
 from meshd.core.deadlines import DeadlineReporter
 from meshd.core.refusals import Refusals
+from meshd.core.rows import DECLARED
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
@@ -67,7 +68,7 @@ from meshd.network.sky.versions import SkyVersions
 from meshd.node.health.health import NOTED, Health
 from meshd.node.last_date import last_date
 from meshd.node.requests.dispatcher import RequestDispatcher
-from meshd.node.stored_rows import check_rows
+from meshd.node.row_checks import separate_rows
 from meshd.node.subscribers import (
     HOLDERS,
     OWNERS_ONLY,
@@ -460,7 +461,7 @@ class Node:
         if type(event) is TimerFired:
             effects = self._wake(event, now)
         elif type(event) is Started:
-            rows, moves, self.set_aside = check_rows(event.rows)
+            rows, moves, self.set_aside = separate_rows(event.rows, DECLARED)
             instance = self.config.instance
             is_chosen = instance is not None and instance.anchor != 0
             steady.restore(rows, now, is_chosen=is_chosen, ran_at=last_date(rows, now))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from pathlib import Path
 
 import networkx as nx
@@ -28,15 +28,27 @@ def public_classes(tree: ast.Module) -> Iterator[str]:
             yield node.name
 
 
+def imports(tree: ast.Module, known: Container[str]) -> Iterator[str]:
+    """Yield the modules that a file imports, with a statement or with `import_module`."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.ImportFrom(module=str(module)):
+                named = (f"{module}.{alias.name}" for alias in node.names)
+                yield from (name if name in known else module for name in named)
+            case ast.Import():
+                yield from (alias.name for alias in node.names)
+            case ast.Call(
+                func=ast.Name(id="import_module") | ast.Attribute(attr="import_module"),
+                args=[ast.Constant(value=name)],
+            ):
+                yield name
+
+
 def circles(trees: Mapping[str, ast.Module]) -> list[list[str]]:
     """Groups of modules each of which names all others of its group, directly or not."""
     graph = nx.DiGraph()
     for module, tree in trees.items():
-        for node in ast.walk(tree):
-            if isinstance(node, ast.ImportFrom) and node.module:
-                named = {f"{node.module}.{alias.name}" for alias in node.names}
-                targets = {name if name in trees else node.module for name in named}
-                graph.add_edges_from((module, target) for target in targets if target in trees)
+        graph.add_edges_from((module, name) for name in imports(tree, trees) if name in trees)
     graph.remove_edges_from(nx.selfloop_edges(graph))
     return sorted(
         sorted(group) for group in nx.strongly_connected_components(graph) if len(group) > 1
@@ -53,6 +65,12 @@ def test_no_two_public_classes_of_a_package_share_a_name(package: str) -> None:
 def test_no_files_name_each_other_in_a_circle() -> None:
     trees = {name: tree for package in PACKAGES for name, tree in modules(package).items()}
     assert circles(trees) == []
+
+
+@pytest.mark.parametrize("line", ["import a", "import_module('a')", "importlib.import_module('a')"])
+def test_a_deferred_import_does_not_hide_a_circle(line: str) -> None:
+    trees = {"a": ast.parse("from b import B"), "b": ast.parse(f"def later(): {line}")}
+    assert circles(trees) == [["a", "b"]]
 
 
 def test_a_circle_is_found_also_where_only_type_checkers_import() -> None:

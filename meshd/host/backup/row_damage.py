@@ -17,7 +17,8 @@ from meshd.core.ports import SET_ASIDE_ROW
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.lost_store import STORE, check_store_exists
 from meshd.host.adapters.store import Store, read_rows
-from meshd.node.stored_rows import CheckedRows, check_rows
+from meshd.node.row_checks import CheckedRows
+from meshd.node.stored_rows import check_rows
 from protocols.errors import MeshError
 
 DISCARD_ADVICE = "stop the daemon and start it once with `meshd up --discard-damaged-rows`"
