@@ -1,6 +1,7 @@
 """python -m tests.experiments [--renew] [NAME...]: whether the bundled experiments do as they say.
 
-With --renew their trace hashes are written anew, for a change that is meant to alter them.
+With --renew the stored trace hashes are replaced, for a change that is meant to alter them. An
+experiment without a stored hash does not get one.
 """
 
 from __future__ import annotations

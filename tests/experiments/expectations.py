@@ -20,7 +20,11 @@ from sim.scenario.overrides import with_overrides
 from tests.sim.modes.drawn_traffic import differences
 
 HASHES_FILE = Path(__file__).with_name("trace_hashes.json")
-"""The trace hash of each bundled experiment under seed 1."""
+"""The trace hashes, under seed 1, of the bundled experiments that take less than a CPU minute.
+
+Most changes to a node alter every hash, so slower experiments are judged by their expectations
+alone. To give an experiment a hash, add its name with an empty string, and run it with `--renew`.
+"""
 
 
 def hashes() -> dict[str, str]:
@@ -29,10 +33,10 @@ def hashes() -> dict[str, str]:
 
 
 def renew(name: str, trace_hash: str) -> None:
-    """Store an experiment's new trace hash, after a deliberate change to what nodes do."""
+    """Replace an experiment's trace hash, if it has one, after a deliberate change to nodes."""
     with HASHES_FILE.open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # `make long` runs several experiments at once
-        kept = dict(sorted({**hashes(), name: trace_hash}.items()))
+        kept = {each: trace_hash if each == name else old for each, old in sorted(hashes().items())}
         HASHES_FILE.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
 
 
@@ -49,8 +53,8 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
     missed += [f"{own} replaces a built-in metric" for own in outcome.measured if is_built_in(own)]
     if renews:
         renew(name, outcome.trace_hash)
-    elif outcome.trace_hash != hashes().get(name):
-        missed.append(f"trace {outcome.trace_hash}, not {hashes().get(name)}")
+    elif (stored := hashes().get(name)) not in (None, outcome.trace_hash):
+        missed.append(f"trace {outcome.trace_hash}, not {stored}")
     return (*missed, *outcome.broken)
 
 

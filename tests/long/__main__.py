@@ -113,7 +113,7 @@ def main() -> int:
     parser.add_argument("patterns", nargs="*", metavar="STEP", help="a name, such as 'swarm-*'")
     parser.add_argument("--list", action="store_true", help="list the steps, and run none")
     parser.add_argument("--again", action="store_true", help="forget which steps have passed")
-    parser.add_argument("--renew", action="store_true", help="store the experiments' trace hashes")
+    parser.add_argument("--renew", action="store_true", help="replace the stored trace hashes")
     options = parser.parse_args()
     steps = all_steps(options.renew)
     for pattern in options.patterns:
