@@ -52,7 +52,7 @@ run: $(RUNNABLE) ## Run the demo: a constellation of daemons and a job that lose
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)
 	$(PYTEST) -m 'not long' --ignore tests/tidy --durations 5 $(ARGS) # make check runs those
 
-test-long: setup ## Run the long tests: real time, planted bugs, the manual's commands
+test-long: setup ## Run the long tests: real time, stored scenarios, the manual's commands
 	$(PYTEST) -m 'long and not extended' $(ARGS)
 
 test-extended: setup ## Run the tests that CI leaves out: the slowest, and those for another environment

@@ -41,6 +41,12 @@ os.environ[NO_PROGRESS_VARIABLE] = "1"
 # test starts and interrupts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+FIRST_FILES = ("tests/sim/test_campaign_findings.py", "tests/sim/test_regressions.py")
+"""The files that compute for minutes without waiting.
+
+One worker starts with them, and uses the core that the others leave idle as they wait for daemons.
+"""
+
 
 def pytest_configure() -> None:
     try:
@@ -50,6 +56,8 @@ def pytest_configure() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("extended") and not item.get_closest_marker("long"):
+        pytest.fail("mark this `extended` test `long` too, or `make test` runs it", pytrace=False)
     needs = item.get_closest_marker("linux")
     if needs and (sys.platform != "linux" or "MACOS_PLAYED" in os.environ):
         pytest.skip(f"needs Linux: {needs.args[0]}")
@@ -59,9 +67,12 @@ class FileScheduling(LoadFileScheduling):
     """Gives each file to one worker, and all of `tests/cli` to the same one.
 
     The tests of commands then share one set of daemons, instead of starting a set in each worker.
+    The `FIRST_FILES` also stay together.
     """
 
     def _split_scope(self, nodeid: str) -> str:
+        if nodeid.startswith(FIRST_FILES):
+            return "first"
         return "tests/cli" if nodeid.startswith("tests/cli/") else super()._split_scope(nodeid)
 
 
@@ -78,6 +89,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection() -> None:
     gc.disable()
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: not item.nodeid.startswith(FIRST_FILES))
 
 
 def pytest_collection_finish() -> None:

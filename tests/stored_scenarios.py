@@ -7,7 +7,8 @@ the seed, which decides the nodes' keys and random choices, and the planted bugs
   the search. To add one, run `python -m tests.mutants NAME --store`, with `--shrink` for a smaller
   one.
 - `tests/sim/regressions` holds the scenarios that found real bugs. To add one, shrink the failing
-  seed with `meshsim shrink` before you fix the bug, and add the line `# Seed: N`.
+  seed with `meshsim shrink` before you fix the bug, and add the line `# Seed: N`. Then name it in
+  `tests/sim/test_campaign_findings.py`. CI runs all of them, which `tests/tidy` checks.
 """
 
 from __future__ import annotations

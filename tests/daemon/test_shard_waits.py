@@ -101,7 +101,7 @@ def random_job(rng: Random, world: World) -> JobSpec:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 20))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
 )
 def test_every_waiting_shard_has_a_reason(reasons: set[str], seed: int) -> None:
     rng = Random(seed)

@@ -66,7 +66,6 @@ FINDINGS = {
 
 
 @pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.parametrize("name", FINDINGS)
 def test_a_scenario_that_once_failed_breaks_no_invariant(name):
     assert violation_in(name) == "", FINDINGS[name]

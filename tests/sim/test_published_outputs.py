@@ -487,6 +487,5 @@ def test_a_drain_of_the_only_second_holder_costs_no_retry():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_late_joiner_whose_neighbours_are_down_waits_for_a_second_holder():
     assert violation_in("maker-that-has-met-nobody") == ""

@@ -79,7 +79,6 @@ def test_a_service_keeps_its_state_while_the_disk_is_full():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_work_that_nobody_has_power_for_is_not_offered_all_the_time():
     """Guard against offering shards every second to nodes that have all declined them.
 
@@ -144,7 +143,6 @@ def test_a_holder_whose_lease_went_to_another_is_told_so():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_job_larger_than_all_queues_waits_for_room():
     """Guard against a busy loop of offers and refusals when all shard queues are full.
 
@@ -312,7 +310,6 @@ def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     """Guard against a release, held back by a commit, that removes a blob in renewed use."""
     assert violation_in("blob-claimed-during-commit") == ""
@@ -324,17 +321,17 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     [
         "whole-during-partition",
         "roll-call-at-the-end",
-        pytest.param("standby-between-contacts", marks=pytest.mark.extended),
+        "standby-between-contacts",
         "link-closed-while-meeting",
         "loss-report-behind-failed-commit",
         "link-state-lost-at-the-end",
         "pass-with-unequal-clocks",
-        pytest.param("lease-displaced-as-it-is-accepted", marks=pytest.mark.extended),
-        pytest.param("task-repeated-after-a-rollback", marks=pytest.mark.extended),
-        pytest.param("damaged-wrong-result", marks=pytest.mark.extended),
-        pytest.param("link-that-times-out-at-one-end", marks=pytest.mark.extended),
-        pytest.param("model-stopped-by-another-operator", marks=pytest.mark.extended),
-        pytest.param("late-pass-at-the-end", marks=pytest.mark.extended),
+        "lease-displaced-as-it-is-accepted",
+        "task-repeated-after-a-rollback",
+        "damaged-wrong-result",
+        "link-that-times-out-at-one-end",
+        "model-stopped-by-another-operator",
+        "late-pass-at-the-end",
         "removed-job-whose-damaged-disk-is-wiped",
     ],
 )
@@ -344,7 +341,6 @@ def test_no_invariant_fails_in_a_healthy_mesh(scenario):
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
     """Guard against it founding a second group, which replaces its replica of the first."""
     assert violation_in("coordinator-restored-from-backup") == ""
@@ -375,13 +371,11 @@ def test_a_lease_ends_soon_after_the_link_to_its_holder_has_recovered():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_delayed_message_does_not_bring_a_stopped_model_back():
     assert violation_in("stopped-model-delayed-message") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
     assert violation_in("suspect-whose-outage-begins") == ""
 
@@ -400,7 +394,6 @@ def test_a_simulated_shard_may_run_for_hours():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_packet_for_a_destroyed_node_may_expire_as_the_run_ends():
     """Guard against taking the report of that loss for a packet that stays in custody."""
     assert violation_in("expiry-at-the-end") == ""
@@ -426,42 +419,36 @@ def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardian
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_hello_in_flight_at_the_end_of_a_contact_does_not_prolong_it():
     """Guard against packets that are sent on a link whose handshake ended after its contact."""
     assert violation_in("handshake-after-the-contact") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_refused_link_does_not_end_the_isolation_of_a_revoked_node():
     """Guard against a false alarm: no refutation can reach a node whose links are refused."""
     assert violation_in("revoked-node-alone") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_job_that_loses_its_sink_may_publish_an_output_on_two_nodes():
     """Guard against a false alarm: the manual lists this among the outcomes of publishing."""
     assert violation_in("published-again-for-a-new-sink") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_files_may_wait_while_their_result_is_larger_than_the_rest_of_the_store():
     """Guard against a false alarm: the store is under 90% full, but has no room for a result."""
     assert violation_in("result-larger-than-the-rest") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_verified_job_is_taken_over_with_results_from_before_its_group():
     """Guard against the crash of a new leader that takes a delivered copy for a shard."""
     assert not violation_in("takeover-with-delivered-copies")
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_the_last_guardian_of_a_forgotten_attempt_does_not_contradict_a_retry():
     """Guard against a check that confuses two attempts with one number after a restore."""
     assert violation_in("retry-beside-a-stranded-guardian") == ""
@@ -480,7 +467,6 @@ def test_a_maker_that_is_cut_off_waits_to_hear_of_a_second_holder():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_planned_dial_is_not_taken_for_that_of_a_seed():
     """Guard against a false alarm when a jump of the clock makes both fall due in one event."""
     assert violation_in("planned-dial-as-a-search-begins") == ""
@@ -505,21 +491,18 @@ def test_a_shard_that_began_before_its_job_had_guardians_is_adopted():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_an_adoption_after_a_rollback_is_not_taken_for_the_start_of_a_pipeline():
     """Guard against a false alarm: the shard was running already."""
     assert violation_in("pipeline-adopted-after-a-rollback") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_leader_that_is_elected_again_adopts_as_a_new_leader():
     """Guard against a false alarm about leases that had expired in its earlier term."""
     assert violation_in("adopted-in-a-later-term") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_backup_brings_back_an_older_state_even_if_the_disk_was_empty():
     """Guard against a false alarm: the rollback lost no row, but a service repeats a turn."""
     assert violation_in("rollback-after-a-wipe") == ""
@@ -538,13 +521,11 @@ def test_a_stream_keeps_a_letters_place_while_both_ends_have_a_wrong_date():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_an_attempt_that_its_user_has_removed_does_not_count_as_lost():
     """Guard against a false alarm when the restored origin has only the record of the retry."""
     assert violation_in("removal-after-a-restored-retry") == ""
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_a_lost_offer_is_retransmitted_and_a_removal_spares_a_forgotten_retry():
     assert violation_in("offer-lost-with-its-relay") == ""

@@ -38,7 +38,6 @@ def test_a_restarted_home_repeats_a_removal_for_a_guardian_whose_disk_is_rolled_
     assert violation_in("removal-after-a-restart-and-a-rollback") == ""
 
 
-@pytest.mark.extended
 def test_a_sink_that_was_only_invited_as_a_guardian_has_no_record_to_remove():
     """Guard against a false alarm: it keeps a Raft term, but nothing of the job."""
     assert violation_in("removal-at-an-invited-guardian") == ""

@@ -12,9 +12,11 @@ from tests.stored_scenarios import violation_in
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("fate", ["revoked", "destroyed"])
-def test_a_sink_whose_only_neighbour_is_lost_is_replaced(fate: str) -> None:
-    assert violation_in(f"sink-behind-a-{fate}-neighbour") == ""
+@pytest.mark.parametrize(
+    "scenario", ["sink-behind-a-revoked-neighbour", "sink-behind-a-destroyed-neighbour"]
+)
+def test_a_sink_whose_only_neighbour_is_lost_is_replaced(scenario: str) -> None:
+    assert violation_in(scenario) == ""
 
 
 def test_a_restart_does_not_forget_that_a_neighbour_was_revoked() -> None:
@@ -38,7 +40,6 @@ def test_only_a_node_without_passes_is_stranded_by_a_revocation(contacts, is_str
     assert router.is_stranded(world.host("n2").id, world.now) == is_stranded
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "scenario",
     [

@@ -83,14 +83,8 @@ def test_every_refusal_has_a_row():
     assert missing.startswith("job_following.py")
 
 
-IN_CI = ("removal_of_outputs_in_use", "three_votes_on_two_nodes", "cancellation_at_a_follower")
-"""The rows whose daemons CI has the time to start."""
-
-
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "name", [pytest.param(n, marks=[] if n in IN_CI else [pytest.mark.extended]) for n in ROWS]
-)
+@pytest.mark.parametrize("name", ROWS)
 async def test_a_daemon_answers_as_a_simulated_node_does(name, group, monkeypatch):  # noqa: F811
     expected, _ = under_heap(name)
     assert await SocketMesh(monkeypatch, group).run(ROWS[name]) == expected
