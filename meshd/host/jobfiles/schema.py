@@ -37,6 +37,7 @@ import msgspec
 from msgspec import Meta, field
 
 from protocols.bounds import DEADLINE_S_MAX, SPLIT_SHARDS_MAX, WORK_S_MAX
+from protocols.errors import InputError
 from protocols.jobspec import (
     CPU,
     RETRIES,
@@ -290,7 +291,11 @@ class Job(WorkSpec, frozen=True, kw_only=True):
 
         A `Path` becomes a string, wherever it stands. One string or path as `inputs` or `files`
         becomes a list of one.
+
+        Raises:
+            InputError: "bad-job-file" if the job has bytes in the place of a path or of text.
         """
+        _refuse_bytes("", self)
         document = _without_defaults(self)
         if self.stages:
             document["stages"] = {
@@ -305,6 +310,22 @@ class Job(WorkSpec, frozen=True, kw_only=True):
 def _names(paths: StrPaths) -> tuple[str, ...]:
     listed = [paths] if isinstance(paths, str | os.PathLike) else paths
     return tuple(os.fspath(path) for path in listed)
+
+
+def _refuse_bytes(key: str, value: object) -> None:
+    """Raise "bad-job-file" for bytes inside a value, which msgspec would turn into base64 text."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        advice = "takes text, not bytes: decode them"
+        if key in ("input", "inputs", "files", "model", "wasm"):
+            advice = "names files, but has bytes: write them to a file, and give its path"
+        raise InputError("bad-job-file", f"the job's {key!r} {advice}")
+    if isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            if name != "items":
+                _refuse_bytes(name, getattr(value, name))
+    elif isinstance(value, dict | list | tuple | set):
+        for item in value.items() if isinstance(value, dict) else value:
+            _refuse_bytes(key, item)
 
 
 def _without_defaults(work: WorkSpec) -> dict[str, Any]:

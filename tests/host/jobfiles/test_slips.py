@@ -11,7 +11,7 @@ from meshd.client.executor_options import worker_job
 from meshd.client.function_job import build_function_job
 from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.read import check_job
-from meshd.host.jobfiles.schema import Job, Placement
+from meshd.host.jobfiles.schema import Job, Placement, Stage
 from protocols.errors import InputError
 
 
@@ -35,6 +35,21 @@ def test_a_slip_in_a_command_job_is_not_explained_by_onnx(tmp_path, keys, advice
     with pytest.raises(InputError) as caught:
         build(checked(keys, tmp_path))
     assert advice in caught.value.message and "onnx" not in caught.value.message.lower()
+
+
+@pytest.mark.parametrize(
+    ("job", "advice"),
+    [
+        (Job(inputs=[b"x"]), "'inputs' names files"),
+        (Job(stages={"first": Stage(input=bytearray(b"x"))}), "'input' names files"),
+        (Job(command=["echo", b"x"]), "'command' takes text"),
+        (Job(env={"KEY": b"x"}), "'env' takes text"),
+        (Job(placement=Placement(labels=(b"gpu",))), "'labels' takes text"),
+    ],
+)
+def test_bytes_are_refused_instead_of_becoming_base64(job, advice):
+    with pytest.raises(InputError, match=advice):
+        job.to_document()
 
 
 def test_a_command_job_that_is_split_is_told_of_shards(tmp_path):
