@@ -97,7 +97,8 @@ class LinkCalls:
             Dicts with the time in "at", a kind such as "link-down" in "event", and its details.
 
         Raises:
-            MeshError: "watchers-full" if too many clients are already following events.
+            MeshError: "daemon-gone" if the daemon stops meanwhile, or "watchers-full" if too many
+                clients are already following events.
         """
         return self._client.lines(events_path(follow))
 

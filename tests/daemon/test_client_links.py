@@ -93,3 +93,15 @@ async def test_a_seed_warns_that_a_disconnected_node_returns_and_it_does(
     assert "a bootstraps from here, and will dial again" in answer["warning"]
     assert f"meshd bootstrap rm {seed.identity.node_id}" in answer["warning"]
     await until(lambda: seed.node.neighbours.ready_link(a.identity.node_id) is not None)
+
+
+async def test_a_follower_of_events_is_told_that_its_daemon_has_died(group: DaemonGroup) -> None:
+    a = await group.up("a")
+    b = await group.up("b")
+    group.join(a, b)
+    events = AsyncMesh(a.home).events(follow=True)
+    await anext(events)
+    await group.kill("a")
+    with pytest.raises(MeshError, match="its response was cut off") as failure:
+        _ = [event async for event in events]
+    assert failure.value.code == "daemon-gone"
