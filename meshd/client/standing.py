@@ -7,6 +7,7 @@ import logging
 import re
 import tempfile
 from collections.abc import Callable, Generator, Iterable
+from fnmatch import fnmatchcase
 from itertools import chain, count
 from pathlib import Path
 from typing import Any
@@ -135,18 +136,39 @@ def _download(
 def _save(client: Client, row: dict[str, Any], folder: Path) -> Path:
     """Write a result to disk as `NUMBER-NODE-FILE.out`, or a failure as `.error`; return the path.
 
-    The program's other files go to a folder that ends in `.files`. The names come from another
-    node, so only harmless characters are kept.
+    The program's other files go to a folder that ends in `.files`.
     """
-    label = re.sub(r"[^\w.-]", "_", f"{row['node_name'][:64]}-{row['file'][-128:]}", flags=re.ASCII)
-    stem = f"{row['number']:06d}-{label}"
+    stem = _stem(row, _harmless(row["node_name"][:64]))
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        stems = chain([stem], (f"{stem}~{number}" for number in count(2)))
+        numbered = (f"{stem}~{number}" for number in count(2))
+        stems = chain(_earlier_stems(row, folder), [stem], numbered)
         stem = next(each for each in stems if _is_free(client, row, folder, each))
         return _write(client, row, folder, stem)
     except OSError as error:
         raise unwritable_error(_result_path(row, folder, stem), error) from None
+
+
+def _stem(row: dict[str, Any], node: str) -> str:
+    return f"{row['number']:06d}-{node}-{_harmless(row['file'][-128:])}"
+
+
+def _harmless(name: str) -> str:
+    """Replace the characters that are unsafe in a path, since names come from other nodes."""
+    return re.sub(r"[^\w.-]", "_", name, flags=re.ASCII)
+
+
+def _earlier_stems(row: dict[str, Any], folder: Path) -> list[str]:
+    """Return the stems that an interrupted follower may have used with another name for the node.
+
+    A daemon that has restarted calls a node by its id until it hears of that node again.
+    """
+    if row["node_name"] == row["node"]:
+        pattern = _stem(row, "*")
+        stems = {path.stem for path in folder.glob(f"{pattern}.*")}
+        return sorted(stem for stem in stems if fnmatchcase(stem, pattern))
+    stem = _stem(row, _harmless(row["node"][:64]))
+    return [stem] if _digests(folder, stem) else []
 
 
 def _is_free(client: Client, row: dict[str, Any], folder: Path, stem: str) -> bool:
