@@ -52,6 +52,7 @@ from meshd.network.gossip.sky_manifests import SkyManifests, merged
 from meshd.network.gossip.statement_signals import (
     accepted_signal,
     is_outage_schedule,
+    needs_no_correction,
     withdrawal_signals,
 )
 from meshd.network.gossip.table import StatementTable
@@ -603,8 +604,8 @@ class Gossip:
         """Handle a received statement under this node's own key that supersedes the one it holds.
 
         Normally the statement predates a restart. The sequence counter skips past it and the
-        current statement is republished. If there is no current statement yet, the old one is
-        passed to the state machine that publishes its kind.
+        current statement is republished. If there is none yet, the old one goes to its publisher.
+        A neighbour's copy that needs no correction is signed anew, so that their digests agree.
 
         If the same kind is superseded twice by statements signed since startup, another daemon is
         using this node's key, and "duplicate-key" is noted.
@@ -622,6 +623,8 @@ class Gossip:
             statement = replace(statement, issued_at=max(0, self._started_at - 1))
         if isinstance(statement.body, Beacon):
             self._reach.on_earlier_run()
+        if not known and not self._is_restoring and needs_no_correction(statement.body):
+            return self._sign_and_store(statement.body, statement.ttl_ns, now)
         restored = accepted_signal(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 

@@ -10,7 +10,7 @@ from meshd.core import (
     StatementAccepted,
 )
 from protocols.outage import OutageSchedule
-from protocols.record import LinkState, Orbit, Presence, Statement, SuspicionReport
+from protocols.record import Bookings, LinkState, Orbit, Presence, Statement, SuspicionReport
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import Instant
 
@@ -31,6 +31,14 @@ def withdrawal_signals(statement: Statement, now: Instant) -> list[Effect]:
 def is_outage_schedule(effect: Effect) -> bool:
     """Return whether an effect reports an accepted outage schedule."""
     return isinstance(effect, StatementAccepted) and isinstance(effect.body, OutageSchedule)
+
+
+def needs_no_correction(body: object) -> bool:
+    """Return whether a node's statement from before a restart makes it publish no replacement.
+
+    Bookings lapse by themselves, and an empty report is what a node that has just started believes.
+    """
+    return isinstance(body, Bookings) or body == SuspicionReport(())
 
 
 def accepted_signal(statement: Statement) -> Effect:

@@ -35,6 +35,7 @@ from protocols.gossip import Ask, Digest, Have, Held, Records, Span
 from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.record import (
     Beacon,
+    Bookings,
     LinkState,
     Presence,
     Record,
@@ -513,3 +514,13 @@ def test_a_new_measurement_of_a_thin_link_does_not_open_its_gossip_again() -> No
     assert machine.handle(LinkReady(LINK, B, False, 5, 1_300), T0) == []
     assert machine.tables().peers[B].delay_ns == 5
     assert machine.handle(LinkReady(LINK + 1, B, False, 5, 1_300), T0)
+
+
+@pytest.mark.parametrize("body", [SuspicionReport(()), Bookings(())])
+def test_a_restarted_node_takes_back_a_statement_that_it_will_not_replace(body) -> None:
+    """Otherwise its digests would differ from its neighbours' until the statement expires."""
+    earlier = Statement(A, 7, T0 - 1, HOUR, body)
+    restarted = gossip(A)
+    for _ in range(2):
+        give(restarted, sign(earlier, modelled_signer(A)))
+        assert restarted.view() == (Statement(A, 8, T0, HOUR, body),)
