@@ -42,6 +42,12 @@ from protocols.errors import InputError
 LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
 
+ABSENCES = {
+    "holder-gone": "it has left or has been declared dead, so its results wait for its return",
+    "certificate-revoked": "its certificate was revoked, so its results cannot be collected",
+}
+"""The explanation of each code that a node cannot report itself."""
+
 STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
     "deadline_s": "--time-limit",
     "limits.wall_s": "--time-limit",
@@ -207,6 +213,8 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
             f"free some with: meshd standing follow {name} --out FOLDER"
         )
     for node in answer["nodes"]:
+        if absence := ABSENCES.get(node["code"]):
+            print_line(f"{node['node_name']}: {absence}")
         for problem in node.get("problems", ()):
             print_line(f"{node['node_name']}: {describe_problem(problem)}")
 

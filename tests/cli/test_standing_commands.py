@@ -147,6 +147,14 @@ def test_a_full_submitter_says_that_it_is_the_one_without_room(
         assert ("this daemon has no room" in capsys.readouterr().out) == bool(code)
 
 
+def test_show_explains_a_node_that_is_gone(monkeypatch, capsys, tmp_path: Path) -> None:
+    node = {"node_name": "sat", "heard_at": None, "waiting": 0, "uncollected": 9, "skipped": 0}
+    answer = {"nodes": [node | {"state": "running", "code": "holder-gone"}]}
+    monkeypatch.setattr(Client, "get", lambda client, path: answer)
+    show("big", tmp_path)
+    assert "sat: it has left or has been declared dead" in capsys.readouterr().out
+
+
 def test_the_usage_report_says_that_it_leaves_standing_jobs_out(mesh: Homes) -> None:
     assert "standing jobs" in meshd("usage", "--json", home=mesh["alice"]).json["excludes"]
 
