@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from meshd.cli.doctor import _links
-from meshd.client import AsyncMesh, Mesh, MeshError
+from meshd.client import AsyncMesh, Job, Mesh, MeshError
+from meshd.client.connection import Client
 from meshd.core import BootstrapAddressChanged
 from meshd.host.adapters.address import validate_address
 from tests.daemon.conftest import DaemonGroup, until
@@ -104,4 +105,12 @@ async def test_a_follower_of_events_is_told_that_its_daemon_has_died(group: Daem
     await group.kill("a")
     with pytest.raises(MeshError, match="its response was cut off") as failure:
         _ = [event async for event in events]
+    assert failure.value.code == "daemon-gone"
+
+
+async def test_a_run_whose_response_is_empty_reports_its_daemon(group: DaemonGroup, monkeypatch):
+    a = await group.up("a")
+    monkeypatch.setattr(Client, "lines_of", lambda client, path, **body: iter(()))
+    with pytest.raises(MeshError, match="may have accepted the job") as failure:
+        await trio.to_thread.run_sync(Mesh(a.home).run, Job(command=["true"]))
     assert failure.value.code == "daemon-gone"
