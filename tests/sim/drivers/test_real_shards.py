@@ -197,6 +197,20 @@ def test_a_service_keeps_its_real_state(mesh: Simulation, guardians: int) -> Non
     assert [int(client.ask_service("ledger", text)["text"]) for text in "12"] == [1, 3]
 
 
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_first_state_above_the_output_limit_causes_a_warning(
+    mesh: Simulation, guardians: int
+) -> None:
+    client = mesh.client("a")
+    job = Job(command=["sh", "-c", "cat"], limits=Limits(output_mb=1))
+    for name, excess in (("full", 0), ("over", 1)):
+        state = bytes(2**20 + excess)
+        started = client.start_service(name, job, every_s=100, guardians=guardians, state=state)
+        assert sum("--output-size" in each for each in started["warnings"]) == excess
+    client.update_service("over", Job(command=job.command, limits=Limits(output_mb=2)))
+    assert len(client.ask_service("over", "all", whole=True)["data"]) == 2**20 + 1
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("guardians", [1, 3])
 def test_a_turn_has_the_files_environment_and_limits_of_its_job(
