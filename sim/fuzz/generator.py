@@ -131,10 +131,11 @@ class GeneratedScenario:
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
     drawn = _generate_without_removal(seed)
-    # The duration of a fleet already covers its `fleet_recovery_s`.
-    scenario = drawn.scenario if drawn.shape == "passes" else with_recovery_time(drawn.scenario)
+    scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:
         scenario = with_removal(random_stream(seed, "removals"), scenario)
+    if drawn.shape != "passes":  # The duration of a fleet already covers its `fleet_recovery_s`.
+        scenario = with_recovery_time(scenario)
     if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:
         scenario = with_budgets(random_stream(seed, "budgets"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)

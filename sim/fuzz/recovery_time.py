@@ -24,9 +24,20 @@ from msgspec.structs import replace
 from meshd.base.units import parse_duration
 from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.removals import LATE_NS
 from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND
-from sim.scenario.actions import Destroy, Falsify, Revoke, Serve, Standing, Submit, Wipe
+from sim.scenario.actions import (
+    Destroy,
+    Falsify,
+    Remove,
+    Revoke,
+    Rollback,
+    Serve,
+    Standing,
+    Submit,
+    Wipe,
+)
 from sim.scenario.craft import craft_of
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
@@ -59,7 +70,8 @@ def recovery_s(scenario: Scenario) -> int:
     """
     depth = max(map(_depth, scenario.jobs), default=1)
     gaps_s = EXCHANGES * depth * _longest_gap_s(scenario)
-    return ceil(RECOVERY_S + _loss_s(scenario) + _penalty_s(scenario) + _work_s(scenario) + gaps_s)
+    waits_s = _loss_s(scenario) + _penalty_s(scenario) + _tombstone_s(scenario)
+    return ceil(RECOVERY_S + waits_s + _work_s(scenario) + gaps_s)
 
 
 def fleet_recovery_s(sizes: Iterable[tuple[int, int]], orbit_s: int, spare_orbits: int = 0) -> int:
@@ -100,6 +112,14 @@ def _penalty_s(scenario: Scenario) -> float:
     if not verified or not {Falsify, Standing} <= set(map(type, scenario.timeline)):
         return 0
     return PENALTY_BACKOFF.delay_ns(min(verified, WRONG_MAX) - 1) / SECOND
+
+
+def _tombstone_s(scenario: Scenario) -> float:
+    """Return the time for which a sink may ignore a removed job that a rollback has revived."""
+    removals = [parse_duration(each.at) for each in scenario.timeline if isinstance(each, Remove)]
+    rollbacks = (each for each in scenario.timeline if isinstance(each, Rollback))
+    may_revive = any(at <= parse_duration(each.at) for each in rollbacks for at in removals)
+    return LATE_NS / SECOND if may_revive else 0
 
 
 def _work_s(scenario: Scenario) -> float:

@@ -61,6 +61,7 @@ FINDINGS = {
     "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",
     "correction-expired-on-a-fast-clock": "A fast clock discards no correction early.",
     "withdrawal-dropped-in-a-lattice": "A lost withdrawal of a suspicion is repaired.",
+    "revived-job-behind-a-tombstone": "A revived job ends once its sink accepts results again.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -13,7 +13,7 @@ from sim.fuzz.seed_run import run_scenario, run_seed
 from sim.invariants import overtime
 from sim.invariants.invariant import require
 from sim.invariants.overtime import IN_OVERTIME
-from sim.scenario.actions import Destroy, Falsify, Standing, Submit
+from sim.scenario.actions import Destroy, Falsify, Remove, Rollback, Standing, Submit
 from sim.scenario.files import parse_scenario, to_toml
 from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
 from tests.stored_scenarios import REGRESSIONS, StoredScenario, violation_in
@@ -61,6 +61,17 @@ def test_a_standing_job_may_wait_for_the_penalty_of_an_outvoted_node():
     assert added_s("dup", standing, falsify) == 16 * 60
     assert added_s("none", standing, falsify) == 0
     assert added_s("dup", standing) == added_s("dup", falsify) == 0
+
+
+def test_a_job_that_a_rollback_revives_may_wait_for_the_tombstone_at_its_sink():
+    def added_s(*timeline) -> int:
+        return recovery_s(replace(BUSY, timeline=timeline)) - recovery_s(BUSY)
+
+    removal = Remove(job=JOB.name, at="7s")
+    rollback = Rollback(nodes=("a",), at="8s")
+    assert added_s(removal, rollback) == 10 * 60
+    assert added_s(replace(removal, at="9s"), rollback) == 0
+    assert added_s(removal) == added_s(rollback) == 0
 
 
 @pytest.mark.long
