@@ -116,10 +116,17 @@ def test_overtime_that_cannot_be_used_is_refused(within, extra, advice):
 
 
 @pytest.mark.long
-@pytest.mark.extended
-@pytest.mark.parametrize("name", ["slow-nodes", "lost-node", "gaps", "outvoted-node"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "recovery-with-slow-nodes",
+        "recovery-with-lost-node",
+        "recovery-with-gaps",
+        "recovery-with-outvoted-node",
+    ],
+)
 def test_a_scenario_that_outlasts_a_fixed_time_recovers_in_the_derived_time(name):
-    stored = StoredScenario.from_file(REGRESSIONS / f"recovery-with-{name}.toml")
+    stored = StoredScenario.from_file(REGRESSIONS / f"{name}.toml")
     assert run_scenario(with_recovery_time(stored.scenario), stored.seed).details == ""
 
 
@@ -130,7 +137,6 @@ def test_the_swarm_gives_its_seeds_the_derived_time():
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_offers_do_not_wait_for_a_later_pass_while_their_node_is_idle_and_in_contact():
     """Guard against offers that a forecast, made during a link's fault, put off by 190 s."""
     assert violation_in("deferred-offers-to-idle-node") == ""
