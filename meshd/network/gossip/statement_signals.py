@@ -10,9 +10,20 @@ from meshd.core import (
     StatementAccepted,
 )
 from protocols.outage import OutageSchedule
-from protocols.record import Bookings, LinkState, Orbit, Presence, Statement, SuspicionReport
+from protocols.record import (
+    Bookings,
+    LinkState,
+    Orbit,
+    PassReport,
+    Presence,
+    Statement,
+    SuspicionReport,
+)
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import Instant
+
+_EMPTY_REPORTS = (LinkState((), ()), PassReport(()), SuspicionReport(()))
+"""The reports that hold for a node that has just started, although it does not publish them."""
 
 
 def withdrawal_signals(statement: Statement, now: Instant) -> list[Effect]:
@@ -38,7 +49,7 @@ def needs_no_correction(body: object) -> bool:
 
     Bookings lapse by themselves, and an empty report is what a node that has just started believes.
     """
-    return isinstance(body, Bookings) or body == SuspicionReport(())
+    return isinstance(body, Bookings) or body in _EMPTY_REPORTS
 
 
 def accepted_signal(statement: Statement) -> Effect:
