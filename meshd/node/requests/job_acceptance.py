@@ -152,7 +152,10 @@ def durability_warnings(view: JobView, durability: Durability) -> list[str]:
         return []
     disks = "1 disk" if durability.disks == 1 else f"{durability.disks} disks"
     held = f"{given_id(view)} is on {disks}, but should have {durability.wanted} guardians"
-    if durability.wanted == 2:
+    if durability.disks >= durability.wanted:
+        held = f"{given_id(view)} is on {disks}, but its set of guardians is not confirmed yet"
+        risk = "until it is, the job may not survive the loss of one node"
+    elif durability.wanted == 2:
         risk = "it is lost if this node is, because a third node is needed to replicate it"
     elif durability.has_majority:
         risk = "until the others confirm that they have it, it may be lost with one node"
