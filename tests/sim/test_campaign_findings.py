@@ -13,6 +13,7 @@ FINDINGS = {
     "pipeline-fails-in-one-parcel": "A start is not judged by a lease that ends after it.",
     "loop-during-route-changes": "A brief loop does not park a packet for minutes.",
     "worker-without-a-stream": "A refused stream ends only its worker.",
+    "election-over-a-long-path": "A slow PreVote leaves time for the vote.",
     "resigned-leader-behind-passes": "Followers do not wait for a leader that asks for votes.",
     "resigned-leader-of-a-restored-guardian": "A readmitted guardian takes the job over.",
     "abandoned-learner-between-gaps": "A gap does not restart the whole wait of a learner.",

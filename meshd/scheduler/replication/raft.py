@@ -679,15 +679,19 @@ class RaftNode:
     def _start_election(self, output: RaftOutput, now: Instant) -> None:
         """Become a candidate for the next term, starting with the PreVote round."""
         self._candidacy = Candidacy(max(self.hard_state.term, self._newest_term) + 1)
-        farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
-        round_ns = 2 * min(farthest_ns, self.pace.stretch(ELECTION_TIMEOUT_NS))
-        self.election_at = now + round_ns + self.pace.stretch(SECOND + self._rank() * STAGGER_NS)
+        self._start_round_timer(SECOND, now)
         if self._candidacy.term > TERM_MAX:  # Only a faulty node gets this far. Let the job lapse.
             self._candidacy = None
         elif self.hard_state.is_majority({self.me}):
             self._win(self._candidacy, output, now)
         else:
             self._request_votes(self._candidacy, output, now)
+
+    def _start_round_timer(self, margin_ns: Duration, now: Instant) -> None:
+        """Give one round of an election the RTT to the farthest member, and a margin."""
+        farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
+        round_ns = 2 * min(farthest_ns, self.pace.stretch(ELECTION_TIMEOUT_NS))
+        self.election_at = now + round_ns + self.pace.stretch(margin_ns + self._rank() * STAGGER_NS)
 
     def _request_votes(self, candidacy: Candidacy, output: RaftOutput, now: Instant) -> None:
         request = RequestVote(
@@ -721,6 +725,9 @@ class RaftNode:
             self.hard_state = replace(self.hard_state, term=candidacy.term, voice=self.me)
             self._persist(output)
             if not self.hard_state.is_majority({self.me}):
+                # Votes wait for disks of unknown speed, so the margin grows with each failed term.
+                terms = candidacy.term - self.hard_state.held.term
+                self._start_round_timer(min(terms * SECOND, ELECTION_TIMEOUT_NS), now)
                 self._request_votes(candidacy, output, now)
                 return
         self._candidacy = None

@@ -276,3 +276,18 @@ def test_a_predicted_gap_causes_no_retransmission() -> None:
     a = leader()
     a.raft.gaps = gap_waits(gap_ns=lambda node, at: 10 * MINUTE - at)
     assert [len(a.time_out().messages) for _ in range(3)] == [2, 0, 0]
+
+
+# --- timeouts -------------------------------------------------------------------------------------
+
+
+def test_the_vote_has_its_own_timeout_which_grows_while_elections_fail() -> None:
+    """A candidate that always gives up too soon would keep its voters from standing, for ever."""
+    a = Member()
+    waits_s = []
+    for term in range(3, 10):
+        a.time_out()
+        a.now += SECOND // 2
+        a.receive("b", vote(term, trial=True))
+        waits_s.append((a.raft.election_at - a.now) / SECOND)
+    assert waits_s == [1, 2, 3, 4, 5, 6, 6]
