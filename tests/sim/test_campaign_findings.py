@@ -58,6 +58,7 @@ FINDINGS = {
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
     "adoption-and-handover-in-one-frame": "A leader may adopt a run just before it steps down.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
+    "maker-that-knows-only-a-suspect": "A maker that is cut off waits for a second holder.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
     "clock-offset-ends-an-outage": "An outage that moves into the past leaves no timer behind.",
     "correction-expired-on-a-fast-clock": "A fast clock discards no correction early.",

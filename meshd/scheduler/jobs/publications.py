@@ -475,12 +475,16 @@ class Publications(DeadlineReporter):
         return [self._reply(leader, OutputsPublished(*made.lease, HOLDER_GONE, message), now)]
 
     def _may_meet_holder(self, now: Instant) -> bool:
-        """Return whether this node knows or expects others, but reaches none to hear of more."""
+        """Return whether this node knows or expects others, but reaches none to hear of more.
+
+        A route to a suspect proves nothing, since a lattice predicts one even without a link.
+        """
         others = [node for node in self._router.directory.members if node != self._me]
         others = [node for node in others if not self.absences.is_lost(node, now)]
         if not others:
             return self._expects_peers()
-        return not any(self.absences.availability(node, now).has_route for node in others)
+        states = (self.absences.availability(node, now) for node in others)
+        return not any(each.has_route and each.missed_since is None for each in states)
 
     def _second_holder(
         self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
