@@ -157,7 +157,7 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
         "LAST STATE": "finish",
         "TURNS": "turns",
         "GAP BEFORE": lambda row: f"{row['gap_ms']:.0f} ms",
-        "WHY": lambda row: _WHY.get(row["why"], f"the satellite before failed [{row['why']}]"),
+        "WHY": lambda row: _WHY.get(row["why"], f"the previous node failed [{row['why']}]"),
     }
     print_records(answer["tenures"], columns, "no satellite has run it yet")
 
@@ -187,8 +187,8 @@ def _ids(answer: dict[str, Any]) -> str | None:
 
 _WHY = {
     "begun": "the service started",
-    "left": "the satellite before left the region",
-    "busy": "the satellite before had no free slot",
+    "left": "the previous node left the region",
+    "busy": "the previous node had no free slot",
     "elected": "another guardian became the leader",
     "restarted": "this daemon restarted",
 }
