@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import combinations
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from meshd.client import Job, Mesh
 from meshd.client.local_mesh import local_folder, node_homes
 from meshd.examples import DIGITS
 from meshd.host.adapters.laboratory_folder import LABORATORY
+from protocols.errors import MeshError
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
 from sim.scenario.files import EXPERIMENTS
@@ -130,7 +131,7 @@ def write_closed_home(target: Path) -> None:
 
 
 def write_local_mesh(target: Path) -> None:
-    """Write a stopped local mesh with a slowed link and a service with guardians.
+    """Write a stopped local mesh with a slowed link and two services with guardians.
 
     Its links are disconnected, so that a copy does not dial ports that others may have by then.
     """
@@ -141,6 +142,7 @@ def write_local_mesh(target: Path) -> None:
             options = ("--region", "everywhere", "--guardians", "3", "--interval", "10m")
             command("service", "run", "ledger", *options, "--", *LEDGER, home=home)
             command("service", "ask", "ledger", "before", "--id", "first", home=home)
+            run_counter(Mesh(node_homes(local_folder(home))[0]))
             command("local", "slow", "node-1", "node-2", "--delay", "5ms", home=home)
             for earlier, later in combinations(node_homes(local_folder(home)), 2):
                 command("disconnect", earlier.name, home=later)
@@ -150,6 +152,30 @@ def write_local_mesh(target: Path) -> None:
             freeze(local_folder(home), target)
         finally:
             command("local", "down", home=home)
+
+
+def run_counter(mesh: Mesh) -> None:
+    """Run a service that answers 40 requests, rejects one, and is updated to count in tens."""
+    mesh.start_service("counter", counter(step=1), every_s=600, guardians=3)
+    for number in range(1, 41):
+        mesh.ask_service("counter", "add", id=f"add-{number}")
+    with suppress(MeshError):
+        mesh.ask_service("counter", "fail", id="rejected")
+    mesh.update_service("counter", counter(step=10))
+
+
+def counter(step: int) -> Job:
+    """Return a service's program that adds `step` for each request `add`, and fails on others."""
+    script = f"""
+        read count
+        for request; do
+            [ "$request" = add ] || exit 1
+            count=$((count + {step}))
+            echo "now $count" >>"$MESHD_ANSWERS"
+        done
+        echo "$count"
+    """
+    return Job(command=["sh", "-c", script, "counter"])
 
 
 def freeze(folder: Path, target: Path) -> None:

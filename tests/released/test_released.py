@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from protocols.cid import cid_of
+from protocols.errors import MeshError
 from protocols.features import NODE_FEATURES, V4
 from sim.cli import app as meshsim
 from sim.report.run_folder import read_run
@@ -72,7 +74,7 @@ operators as objects. The answers are those of then; the description is made fro
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
     frozen = {path.name for path in RELEASES}
-    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"}
+    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"}
     assert installed_version() in frozen or ".dev" in installed_version()
 
 
@@ -207,8 +209,20 @@ def test_a_stored_local_mesh_keeps_its_fault_and_its_service(frozen: Path, tmp_p
         mesh = Mesh(folder / "node-3")
         mesh.ask_service("ledger", "before", id="first", wait_s=WITHIN_S)
         assert mesh.ask_service("ledger", "after", wait_s=WITHIN_S)["text"] == "before\nafter\n"
+        if frozen.parent.name != "0.7.0":
+            check_counter(mesh)
     finally:
         command("local", "down", home=tmp_path)
+
+
+def check_counter(mesh: Mesh) -> None:
+    """Check that a stored service has kept its ids, its answers, its rejection and its update."""
+    ask = partial(mesh.ask_service, "counter", wait_s=WITHIN_S)
+    assert ask("add", id="add-1")["text"] == "now 1"
+    assert ask("add", id="add-40")["text"] == "now 40"
+    with pytest.raises(MeshError, match="command-failed"):
+        ask("fail", id="rejected")
+    assert ask("add")["text"] == "now 50"
 
 
 def check_holds(home: Path, frozen: Path, upload: str) -> None:
