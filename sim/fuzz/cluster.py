@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.units import parse_duration
+from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.actions import Bootstrap, Destroy, Revoke, Start, Submit
 from sim.scenario.node_selection import as_names
@@ -23,6 +26,15 @@ PUBLISHING_DEADLINE_S = 800.0
 
 UNPAIRED_DEADLINE_S = 60.0
 """Deadline of a job that may wait for a destroyed second holder, so that it ends within the run."""
+
+BACKFILLS_FIRST_SEED = CLUSTER_FIRST_SEED + 1_000
+"""First seed that may get the jobs of `with_backfill`."""
+
+BACKFILLS_SHARE = 1 / 4
+"""Probability that a suitable cluster gets them."""
+
+BACKFILL_MEMBERS_MAX = 4
+"""Size of the largest suitable cluster. A larger one would need too many shards to fill it."""
 
 
 def with_cluster(
@@ -67,6 +79,29 @@ def with_cluster(
         jobs=(*scenario.jobs, *jobs),
         timeline=(*scenario.timeline, *_introductions(scenario, jobs, survivors)),
     )
+
+
+def with_backfill(rng: Random, scenario: Scenario) -> Scenario:
+    """Sometimes add jobs to a cluster that tempt a node to delay an urgent shard by backfilling.
+
+    A wide urgent shard waits for a short one, and a long one is ready for the slot that is free
+    meanwhile. Random jobs almost never meet like that.
+    """
+    nodes = len(scenario.members)
+    slots = scenario.node.slots
+    is_suitable = 0 < nodes <= BACKFILL_MEMBERS_MAX and slots > 1 and scenario.node.operators <= 1
+    if not is_suitable or rng.random() >= BACKFILLS_SHARE:
+        return scenario
+    last = scenario.jobs[-1]
+    job = partial(Submit, source=last.source, sink=last.sink, deadline_s=3_600.0, input_bytes=100)
+    begin_s = parse_duration(last.at) / SECOND
+    first, second, third = (format_seconds(begin_s + delay_s) for delay_s in (0, 0.5, 1))
+    jobs = (
+        job(name="short", at=first, shards=1, estimate_s=3.0, priority=9),
+        job(name="wide", at=second, shards=3 * nodes, estimate_s=2.0, priority=9, cores=slots),
+        job(name="long", at=third, shards=slots * nodes, estimate_s=10.0, priority=1),
+    )
+    return replace(scenario, jobs=(*scenario.jobs, *jobs))
 
 
 def _survivors(scenario: Scenario, names: tuple[str, ...]) -> list[str]:

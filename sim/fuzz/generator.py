@@ -21,7 +21,7 @@ These kinds of seeds are special:
 - One in 3, except the first 1,000 of each million: larger and unequal budgets for transfers.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
-  cores and memory.
+  cores and memory. Some small clusters also get jobs that provoke backfilling.
 - All others from 2,000,000 (`--unattended`): standing jobs with small disks, flipped bits, wrong
   dates and expiring certificates.
 - 3,000,000 to 3,999,999 (`--chains`): faults that strike while jobs publish, follow and reuse
@@ -57,7 +57,7 @@ from sim.faults.registry import (
 from sim.fuzz.applications import application_actions
 from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
-from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
+from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED, with_backfill, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.ledger_programs import with_programs
 from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
@@ -284,7 +284,8 @@ def _loaded(seed: int, scenario: Scenario, mesh: RandomTopology, faults: Counter
         if seed < CLUSTER_FIRST_SEED:
             return scenario
         rng = random_stream(seed, "cluster")
-        return with_cluster(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S))
+        scenario = with_cluster(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S))
+        return with_backfill(rng, scenario) if seed >= BACKFILLS_FIRST_SEED else scenario
     scenario = with_overload(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S), faults)
     if rng.random() < THIN_SHARE:
         scenario = with_thin_links(rng, scenario, FAULTS_END_S, faults)

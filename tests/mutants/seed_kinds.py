@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from sim.fuzz.chains import CHAIN_SEEDS
-from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
@@ -78,11 +78,16 @@ def _pauses_after_isolation(scenario: Scenario) -> bool:
     return len(scenario.jobs) == 1 and list(map(type, scenario.timeline)) == [Outage, Pause]
 
 
+def _may_backfill(scenario: Scenario) -> bool:
+    return any(job.name == "wide" for job in scenario.jobs)
+
+
 def _slows_nodes(scenario: Scenario) -> bool:
     return Slow in map(type, scenario.timeline)
 
 
 ANY_SEEDS = SeedKind()
+BACKFILLS = SeedKind(first=BACKFILLS_FIRST_SEED, has=_may_backfill)
 CHAINS = SeedKind(first=CHAIN_SEEDS.start)
 CLUSTERS = SeedKind(first=CLUSTER_FIRST_SEED)
 EXECUTORS = SeedKind(action=MapCalls)

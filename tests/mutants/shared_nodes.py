@@ -14,7 +14,7 @@ from meshd.scheduler.placement.slots import SlotSchedule
 from protocols.files import OutputsSettled
 from protocols.job import Decline
 from tests.mutants.registry import mutant, together_with
-from tests.mutants.seed_kinds import CHAINS, CLUSTERS, PAUSED_SUCCESSORS
+from tests.mutants.seed_kinds import BACKFILLS, CHAINS, CLUSTERS, PAUSED_SUCCESSORS
 
 
 @mutant("a wide shard takes only one slot", SlotSchedule, "occupied_by", among=CLUSTERS)
@@ -32,7 +32,7 @@ def priority_ignored(original):
     return lambda task: original(task)[1:]
 
 
-@mutant("any shard that fits may overtake a wide one", SlotSchedule, "_backfill", among=CLUSTERS)
+@mutant("any shard that fits may overtake a wide one", SlotSchedule, "_backfill", among=BACKFILLS)
 def backfill_delays(original):
     return lambda self, head, ready, now: [
         key for key in ready if self._waiting[key].size.fits_in(self.room)
