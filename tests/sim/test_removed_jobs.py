@@ -45,6 +45,7 @@ def test_a_sink_that_was_only_invited_as_a_guardian_has_no_record_to_remove():
 
 @pytest.mark.parametrize("first", [0, 500_000, 1_000_000, 2_000_000])
 def test_each_range_of_seeds_draws_removals_and_keeps_its_other_draws(first, monkeypatch):
+    monkeypatch.setattr(generator, "with_recovery_time", lambda scenario: scenario)  # not a draw
     seeds = range(first + REMOVALS_FIRST_SEED, first + REMOVALS_FIRST_SEED + 4)
     drawn = [generator.generate_scenario(seed).scenario for seed in seeds]
     assert any(Remove in map(type, scenario.timeline) for scenario in drawn)
