@@ -32,6 +32,8 @@ def show_large_inputs(console: Console) -> None:
     for workload, seeds in ((WORKLOAD, LARGE_INPUTS_SEEDS), (HOT_SPOT, LARGE_INPUTS_SEEDS[:1])):
         sized = replace(workload, transfer_memory_mb=2048)
         console.print(_table(f"workload {workload.name}", LARGE_INPUTS_CONSTELLATION, sized, seeds))
+    title = f"workload {WORKLOAD.name}, default memory"
+    console.print(_table(title, LARGE_INPUTS_CONSTELLATION, WORKLOAD, LARGE_INPUTS_SEEDS[:1]))
 
 
 def _table(
