@@ -79,6 +79,10 @@ def test_a_first_mesh_is_joined_and_put_to_work(browser: Browser, tmp_path: Path
             expect(second.locator("#why")).to_contain_text(
                 re.compile(r"Charge\d+%Temperature-?\d+ °C")
             )
+        submit("seq 30000 >&2")
+        why.to_contain_text("completed, 3 of 3")
+        click(page, "Logs")
+        expect(page.locator("#why samp")).to_contain_text(re.compile("^meshd: some standard error"))
         submit("sleep 60")
         click(page, "Cancel")
         why.to_contain_text("cancelled, 0 of 3")

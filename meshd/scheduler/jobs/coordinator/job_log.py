@@ -44,6 +44,8 @@ class JobLog:
     """Number of characters of live standard output in `lines`."""
     count: int = 0
     """Number of chunks ever added, which is also the sequence number of the next chunk."""
+    complete_from: int = 0
+    """The lowest sequence number from which no standard error is missing."""
 
     def add(
         self,
@@ -62,12 +64,19 @@ class JobLog:
         else:
             self.stdout_chars = self._trim(self.stdout_chars + len(text), is_stdout=True)
 
+    def mark_gap(self) -> None:
+        """Record that standard error was lost before it reached this log. The gap gets a number."""
+        self.count += 1
+        self.complete_from = self.count
+
     def _trim(self, chars: int, *, is_stdout: bool) -> int:
         """Drop the oldest chunks of a stream with `chars` characters, and return how many stay."""
         while chars > LOG_CHARS_MAX:
             oldest = next(x for x in self.lines if (x.stdout_offset is not None) == is_stdout)
             self.lines.remove(oldest)
             chars -= len(oldest.text)
+            if not is_stdout:
+                self.complete_from = max(self.complete_from, oldest.number + 1)
         return chars
 
     def since(self, number: int) -> tuple[LogLine, ...]:

@@ -562,6 +562,8 @@ def _keep_log(job: ActiveJob, child: ChildJob, report: ChildReport, now: Instant
     counts = dict(enumerate(report.log_failures or ()))
     for index, chunk in enumerate(report.log):
         if chunk.number >= child.log_first and chunk.shard < len(child.shards):
+            if chunk.number > child.log_first:  # The child's log has overflowed between two polls.
+                job.log.mark_gap()
             child.log_first = chunk.number + 1
             failures = counts.get(index, 0)
             job.log.add(now, child.shards[chunk.shard], chunk.node, chunk.text, failures=failures)

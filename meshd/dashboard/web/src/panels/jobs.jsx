@@ -44,9 +44,11 @@ async function logs(job, shard) {
     .split("\n")
     .filter(Boolean)
     .map((line) => JSON.parse(line))
-    .filter((line) => shard === undefined || line.shard === shard);
+    .filter((line) => shard === undefined || line.shard === null || line.shard === shard);
+  // An entry without a shard is the daemon's notice of what the log lacks.
+  const label = (line) => (line.shard === null ? "" : `[${line.shard}] `);
   return lines.length ? (
-    <samp>{lines.map((line) => `[${line.shard}] ${line.text.trimEnd()}\n`).join("")}</samp>
+    <samp>{lines.map((line) => `${label(line)}${line.text.trimEnd()}\n`).join("")}</samp>
   ) : (
     "Nothing was written to standard error."
   );

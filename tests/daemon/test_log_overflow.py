@@ -1,0 +1,69 @@
+"""Tests that the reader of a job's log is told when the log has dropped text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+
+import pytest
+
+from meshd.client import Job
+from meshd.daemon.handlers.jobs import LOG_OVERFLOW
+from meshd.scheduler.jobs.coordinator.job_log import LOG_CHARS_MAX, JobLog
+from meshd.scheduler.jobs.coordinator.splitter import _keep_log
+from protocols.children import ChildReport, LogChunk
+from sim import Simulation
+
+NOISY_SECOND_SHARD = "echo hello >&2; [ {shard} = 0 ] || seq $LINES >&2"
+
+
+@pytest.fixture
+def mesh() -> Iterator[Simulation]:
+    """Yield one node, which runs one shard at a time."""
+    scenario = {"members": ["a"], "node": {"slots": 1}, "duration": "1m"}
+    with Simulation(scenario, allow_commands=True) as mesh:
+        yield mesh
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("lines", "overflows"), [(10_000, False), (100_000, True)])
+def test_a_reader_is_told_if_a_noisy_shard_has_displaced_another(mesh, caplog, lines, overflows):
+    client = mesh.client("a")
+    command = ["sh", "-c", NOISY_SECOND_SHARD]
+    job = client.submit(Job(command=command, shards=2, env={"LINES": str(lines)}, guardians=1))
+    client.wait(job)
+    caplog.clear()
+
+    assert {entry["shard"] for entry in client.logs(job)} == ({1} if overflows else {0, 1})
+    assert caplog.messages == [LOG_OVERFLOW] * overflows
+    notices = [entry for entry in client.logs(job, follow=True, tails=True) if not entry["node"]]
+    assert [entry["text"] for entry in notices] == [f"meshd: {LOG_OVERFLOW}\n"] * overflows
+
+
+def test_only_dropped_standard_error_makes_a_log_incomplete():
+    log = JobLog()
+    for offset in (0, LOG_CHARS_MAX):
+        log.add(0, 0, "a", "o" * LOG_CHARS_MAX, offset)
+    assert (len(log.lines), log.complete_from) == (1, 0)
+
+    for _ in range(2):
+        log.add(0, 0, "a", "e" * LOG_CHARS_MAX)
+    assert log.complete_from == log.lines[-1].number == 3
+
+
+def test_text_that_a_child_job_has_dropped_is_missing_from_the_log_of_its_parent():
+    job = SimpleNamespace(name="x", log=JobLog())
+    child = SimpleNamespace(shards=[0], log_first=0)
+
+    def report(*numbers):
+        chunks = tuple(LogChunk(number, 0, "a", f"{number}\n") for number in numbers)
+        _keep_log(job, child, ChildReport("child", "", log=chunks), 0)
+
+    report(0, 1)
+    report(1, 2)
+    assert job.log.complete_from == 0
+
+    reader_at = job.log.count
+    report(7)
+    assert reader_at < job.log.complete_from
+    assert [line.text for line in job.log.since(job.log.complete_from)] == ["7\n"]
