@@ -20,7 +20,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Check the folder, its permissions and the free space.",
         ),
         "time-out": (
-            "No response arrived before the timeout.",
+            "No response arrived before the timeout. A change may still take effect.",
             "Retry, with a longer timeout if the command has one.",
         ),
     },
