@@ -34,7 +34,7 @@ TRIANGLE = {
     "sample_every": "5m",
     "node": {"commit": "10ms"},
 }
-"""The mesh of the small test."""
+"""The mesh of the small test and of the service."""
 
 PICTURES = 24
 """Number of files that each satellite publishes, early enough for a pass to follow the last."""
@@ -82,6 +82,16 @@ def idle_listeners(seed: int) -> None:
         assert heard == list(mesh.names)
 
 
+def idle_service(seed: int) -> None:
+    """Let a counter with three guardians wait an hour for its only request."""
+    counter = Job(command=["sh", "-c", "read n; echo $((n + $#))", "counter"])
+    with Simulation(TRIANGLE | {"duration": "61m"}, seed, allow_commands=True) as mesh:
+        mesh.run_for(3)
+        mesh.client("a").start_service("counter", counter, every_s=1_800, guardians=3)
+        mesh.run_for("1h")
+        assert mesh.client("b").ask_service("counter", "one")["text"].strip() == "1"
+
+
 def small_test(seed: int) -> None:
     """Send ten letters during 30 s of random faults, and check that a program gets them all."""
     orders = [b"%d" % number for number in range(10)]
@@ -124,6 +134,7 @@ WORKLOADS = {
         f"four nodes, a day of passes with {3 * PICTURES} real shards", day_of_passes
     ),
     "idle": Workload("four nodes, a day of idle listeners", idle_listeners),
+    "service": Workload("three nodes, an hour of an idle service with guardians", idle_service),
     "faults": Workload("three nodes, a small test with random faults, per seed", small_test, SEEDS),
 }
 """The workloads, by the argument with which this module runs one."""
