@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshd.base.old_names import _table
-
-LISTS = sorted(Path(__file__).parent.glob("*/modules.txt"))
+from tests.released.mixed_mesh import since
 
 
 def python(*words: str) -> str:
@@ -21,9 +20,9 @@ def python(*words: str) -> str:
 
 
 @pytest.mark.long
-@pytest.mark.extended
-@pytest.mark.parametrize("listed", LISTS, ids=lambda path: path.parent.name)
-def test_every_module_of_a_release_imports_and_none_runs_twice(listed: Path):
+@pytest.mark.parametrize("version", since("0.1.0"))
+def test_every_module_of_a_release_imports_and_none_runs_twice(version: str):
+    listed = Path(__file__).parent / version / "modules.txt"
     names = [name for name in listed.read_text().split() if not name.endswith("__main__")]
     assert len(names) > 300
     program = """

@@ -10,7 +10,7 @@ from meshd.scheduler.jobs.guarded.record import ServiceState, read_definition, r
 from tests.patience import HUNG_S
 from tests.released.mixed_mesh import released_tree
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 OLD_GUARDIAN = """
 import sys

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -42,7 +41,7 @@ OLD_JOBS = [f"old-{number}" for number in range(2 * RECENT_JOBS)]
 """The ids of jobs that end between the upgrade and the rollback. The first ones are archived."""
 
 ENTRIES = [f"entry-{number}" for number in range(20)]
-"""Enough requests to give a service with guardians a format that release 0.7.0 refuses."""
+"""Enough requests to make a service with guardians seal a batch of their ids."""
 
 
 class Machine:
@@ -182,13 +181,6 @@ def check_old_jobs(machine: Machine) -> None:
         assert meshd("job", "result", job, home=machine.home).out == f"{job}\n"
 
 
-def resume_from_saved_state(machine: Machine, name: str) -> None:
-    """Start a ledger that reads the file `saved` while its state is empty."""
-    script = 'grep "" || cat saved; for entry; do echo "$entry"; done'
-    ledger = Job(command=["sh", "-c", script, "ledger"], files=["saved"])
-    Mesh(machine.home).start_service(name, ledger, guardians=3, folder=machine.home.parent)
-
-
 def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]):
     a, b, c = machines
     copy = Job(command=["sh", "-c", "sleep 1; cat"])
@@ -202,8 +194,6 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     for entry in ENTRIES:
         saved = c.append("busy", entry)
     assert saved == ["first", "upgrade-a", "upgrade-b", "upgrade-c", *ENTRIES]
-    c.run("service", "stop", "busy")
-    c.run("service", "state", "busy", "-o", "saved")
 
     archive_jobs(a)
     for name in ("stopped", "guarded"):
@@ -215,7 +205,6 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     check_old_jobs(a)
     entries = ["before", "rollback-a", "rollback-b", "rollback-c", "between"]
     assert b.append("guarded", "between") == entries
-    resume_from_saved_state(a, "busy")
     assert b.append("busy", "resumed") == [*saved, "resumed"]
 
     for machine in machines:
@@ -228,5 +217,4 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     check_old_jobs(a)
     for machine in machines:
         log = (machine.home / "daemon.log").read_text(encoding="utf-8")
-        assert [word for word in ("Traceback", "bad-") if word in log] == []
-        assert set(re.findall(r"row-set-aside key=([^@ ]*)", log)) == {"service-guard/busy"}
+        assert [word for word in ("Traceback", "bad-", "row-set-aside") if word in log] == []
