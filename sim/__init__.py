@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import meshd  # noqa: F401 (it finds the modules of earlier releases)
 
 if TYPE_CHECKING:
-    from sim.drivers.spawned import Spawned as Spawned
+    from sim.drivers.scripts.spawned import Spawned as Spawned
     from sim.predicted_sky import PredictedSky as PredictedSky
     from sim.simulation import Simulation as Simulation
 else:
@@ -30,7 +30,7 @@ else:
 
             return PredictedSky
         if name == "Spawned":
-            from sim.drivers.spawned import Spawned
+            from sim.drivers.scripts.spawned import Spawned
 
             return Spawned
         if name != "Simulation":

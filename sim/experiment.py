@@ -24,15 +24,15 @@ import msgspec
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim import released_names
-from sim.drivers import discrete_event
-from sim.drivers.discrete_event import NodeMesh
-from sim.drivers.experiment_mesh import ExperimentMesh as ExperimentMesh
+from sim.drivers.daemons.real_options import RealTimeOptions as RealTimeOptions
+from sim.drivers.heap import discrete_event
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.drivers.missing_awaits import AwaitWatch, MissingAwait
-from sim.drivers.real_options import RealTimeOptions as RealTimeOptions
-from sim.drivers.scenario_runner import ScenarioRunner as ScenarioRunner
-from sim.drivers.scenario_runner import TimeCallback as TimeCallback
-from sim.drivers.script_loader import Script, loaded_script, nearest_member
+from sim.drivers.scripts.experiment_mesh import ExperimentMesh as ExperimentMesh
+from sim.drivers.scripts.missing_awaits import AwaitWatch, MissingAwait
+from sim.drivers.scripts.scenario_runner import ScenarioRunner as ScenarioRunner
+from sim.drivers.scripts.scenario_runner import TimeCallback as TimeCallback
+from sim.drivers.scripts.script_loader import Script, loaded_script, nearest_member
 from sim.engine.trace import TraceSink
 from sim.invariants.checker import Violation
 from sim.outcomes.metrics import evaluate_expectations, validate_expectations
@@ -284,11 +284,11 @@ def _runner_of(
     if driver == "heap":
         return partial(discrete_event.run_mesh, keep=keep, mode=mode)
     if driver == "full":
-        from sim.drivers import simulated_time
+        from sim.drivers.daemons import simulated_time
 
         return partial(simulated_time.run_mesh, keep=keep)
     if driver == "real":
-        from sim.drivers import real_time
+        from sim.drivers.daemons import real_time
 
         return partial(real_time.run_mesh, options=pace)
     if driver == "emulator":

@@ -40,8 +40,8 @@ from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
-from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
 from protocols.errors import ProtocolError

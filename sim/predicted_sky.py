@@ -36,7 +36,7 @@ from meshd.queries.query import RouteQuery
 from meshd.queries.snapshots import POSSIBLE_SETTINGS, lattice_links, possible_links, sites_within
 from protocols.errors import InputError
 from protocols.types import MICROSECOND, SECOND, Duration, Instant
-from sim.drivers.station_arguments import Stations, station_texts
+from sim.drivers.scripts.station_arguments import Stations, station_texts
 from sim.scenario.function_objects import FunctionObject, raising_failures
 from sim.scenario.times import RunTime, TimeSpan, datetime_ns, from_numpy, span_ns, unix_instant
 

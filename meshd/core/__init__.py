@@ -13,8 +13,8 @@ machine as an effect and reaches others as an event.
 A driver does all input and output. It passes events to the node one at a time, performs the effects
 in order, and delivers `TimerFired` at the time that `next_deadline()` returns. Effects that follow
 a `Persist` wait until its row is on disk, while other events continue to be handled.
-`meshd/daemon/driver.py` is the driver for trio and real links, and `sim/drivers/discrete_event.py`
-is the driver for discrete-event simulation.
+`meshd/daemon/driver.py` is the driver for trio and real links, and `sim/drivers/heap` is the
+driver for discrete-event simulation.
 
 Read `events.py`, `effects.py` and `signals.py` next, then `meshd/network/forwarding/echo.py`, which
 is the smallest machine, and then `meshd/node/node.py`.

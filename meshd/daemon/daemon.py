@@ -115,7 +115,7 @@ class DaemonEnvironment:
     """The clock, worker pool, contact plans and signature cache shared within a process.
 
     The methods are hooks that supply each daemon with its key, clock, transport and workers.
-    `sim/drivers/environment.py` overrides them to run real daemons in a simulation.
+    `sim/drivers/daemons/environment.py` overrides them to run real daemons in a simulation.
     """
 
     clock: MissionClock

@@ -15,7 +15,7 @@ from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
 from meshd.network.letters.mailbox import StoredLetter
 from meshd.network.letters.restored import after_restore
 from meshd.node.stored_rows import check_rows, row_kinds
-from meshd.scheduler.jobs.restored_rows import RESTORED_ROW, restore_jobs
+from meshd.scheduler.recovery.restored_rows import RESTORED_ROW, restore_jobs
 from protocols.types import Instant, JobId, NodeId
 
 

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple, TypeAlias
 from meshd.core import Effect, Note, Persist
 from meshd.core.ports import SET_ASIDE_ROW
 from meshd.core.rows import RowKind, prefix_of
-from meshd.scheduler.jobs.guarded.record import stored_faults
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import hard_states
+from meshd.scheduler.services.guarded.record import stored_faults
 from protocols.bounds import TEXT_MAX
 from protocols.errors import UNREADABLE
 

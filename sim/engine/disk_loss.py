@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from meshd.scheduler.jobs.guarded.record import stored_records
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import IdKind, is_task, parse_id
-from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import HardState, hard_states
+from meshd.scheduler.services.guarded.record import stored_records
+from meshd.scheduler.services.unguarded import SERVICE_ROW
 from protocols.types import JobId, NodeId
 
 

@@ -1,6 +1,6 @@
 """The requests of simulated users: their form and repetition, and their path to a modelled node.
 
-`sim/drivers/daemon_requests.py` takes the same requests to daemons.
+`sim/drivers/daemons/daemon_requests.py` takes the same requests to daemons.
 """
 
 from __future__ import annotations

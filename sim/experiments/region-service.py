@@ -15,7 +15,6 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import BlobStored, ServiceWanted
-from meshd.scheduler.jobs.services import Service
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.world import World
@@ -45,13 +44,13 @@ def experiment(world: World) -> dict[str, float]:
     world.inject(home, BlobStored(model, 16))
     world.inject(home, ServiceWanted("count", msgspec.msgpack.encode(turn), 30 * SECOND))
     world.run_for(30 * MINUTE)
-    while _service(world).row.job is None:  # Wait until a turn is in progress.
+    (service,) = world.node("London").services.view()
+    while service.row.job is None:  # Wait until a turn is in progress.
         world.run_for(100 * MILLISECOND)
-    serving = _service(world).row.node
+    serving = service.row.node
     assert serving is not None
     world.kill(world.name_of(serving))
     world.run_for(29 * MINUTE)
-    service = _service(world)
     planned = [one.gap_ns for one in service.tenures if one.why == "left"]
     lost = [one.gap_ns for one in service.tenures if one.why not in ("left", "begun")]
     return {
@@ -62,8 +61,3 @@ def experiment(world: World) -> dict[str, float]:
         "losses": len(lost),
         "gap_of_loss_s": max(lost, default=0) / SECOND,
     }
-
-
-def _service(world: World) -> Service:
-    (found,) = world.node("London").services.view()
-    return found

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from sim.drivers import discrete_event
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap import discrete_event
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.history.entries import History

@@ -11,7 +11,7 @@ from typing import get_args
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.guarded.outcomes import PART_IDS, REQUEST_IDS_MAX
+from meshd.scheduler.services.guarded.outcomes import PART_IDS, REQUEST_IDS_MAX
 from sim.faults.registry import format_seconds
 from sim.fuzz.ledgers import FAULTS_END_S, STARTED_S
 from sim.scenario.actions import Action, AskServiceAction, Destroy, Serve, UpdateServiceAction, Wipe

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from protocols.errors import MeshError
-from sim.drivers import discrete_event
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap import discrete_event
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.fuzz.generator import generate_scenario

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import groupby, pairwise
 from typing import TypeAlias
 
-from meshd.scheduler.jobs.guarded.outcomes import REQUEST_IDS_MAX
+from meshd.scheduler.services.guarded.outcomes import REQUEST_IDS_MAX
 from sim.history.entries import AppendToService, EndService, ReadService, ReplaceProgram
 from sim.history.jobs import Waive
 from sim.history.operations import Anomaly, Operation, Operations, anomaly, grouped

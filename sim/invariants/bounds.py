@@ -27,12 +27,13 @@ from meshd.network.gossip.want_list import WANTED_MAX
 from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
 from meshd.node.subscribers import Part
-from meshd.scheduler.jobs import archive, services
+from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.coordinator import coordinator
 from meshd.scheduler.jobs.guardian import replicator
 from meshd.scheduler.jobs.holder import shard_runner
 from meshd.scheduler.jobs.sink import sink
 from meshd.scheduler.placement import auction, broker, slots
+from meshd.scheduler.services import unguarded
 from protocols.bounds import CHUNK_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority
 from protocols.types import MINUTE
@@ -249,9 +250,9 @@ def _services(node: Node) -> tuple[Usage, ...]:
     running = [service for service in known if not service.row.stopped]
     requests = max((len(service.requests) for service in running), default=0)
     return (
-        ("services", len(running), services.SERVICES_MAX),
-        ("services, including stopped ones", len(known), services.SERVICES_KEPT_MAX),
-        ("requests of a service", requests, services.REQUESTS_MAX),
+        ("services", len(running), unguarded.SERVICES_MAX),
+        ("services, including stopped ones", len(known), unguarded.SERVICES_KEPT_MAX),
+        ("requests of a service", requests, unguarded.REQUESTS_MAX),
     )
 
 

@@ -17,7 +17,7 @@ from meshd.scheduler.jobs.following import (
     taken_outputs,
 )
 from meshd.scheduler.jobs.outputs.census import listed_among
-from meshd.scheduler.jobs.predecessors import is_taken
+from meshd.scheduler.jobs.outputs.predecessors import is_taken
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
 from protocols.files import OutputFile
 from protocols.types import Cid, JobId

@@ -6,10 +6,15 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence, Set
 
 from meshd.node.subscribers import Part
-from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.outcomes import PART_IDS, WITH_ID
-from meshd.scheduler.jobs.guarded.record import UPDATE_KEY, TurnResult, read_definition, state_in
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.outcomes import PART_IDS, WITH_ID
+from meshd.scheduler.services.guarded.record import (
+    UPDATE_KEY,
+    TurnResult,
+    read_definition,
+    state_in,
+)
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host

@@ -9,7 +9,7 @@ from meshd.network.forwarding.echo import PONG_PORT
 from meshd.network.forwarding.forwarder import REPORT_PORT
 from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
-from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
+from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet

@@ -10,8 +10,8 @@ from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW
 from meshd.scheduler.jobs.attempts import first_id, next_attempt_id
 from meshd.scheduler.jobs.outputs.second_copies import COPY_MISSING
+from meshd.scheduler.jobs.outputs.unsettled import PUBLICATION_ROW, UnsettledOutputs
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from meshd.scheduler.jobs.unsettled import PUBLICATION_ROW, UnsettledOutputs
 from protocols import abilities
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.types import MINUTE, Cid, Instant, JobId, NodeId

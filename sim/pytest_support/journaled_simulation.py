@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.pytest_support.journal import FaultEntry, MeshJournal
 from sim.scenario.times import TimeSpan
 from sim.simulation import Simulation

@@ -1,7 +1,7 @@
 """Finds the modules and packages beside an experiment script that it imports, without running it.
 
 They are part of the experiment: a sweep hashes them and sends them to its workers, and a run's
-folder keeps a copy. `sim.drivers.script_loader` makes exactly these importable.
+folder keeps a copy. `sim.drivers.scripts.script_loader` makes exactly these importable.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ Engine.
 RETRY_S = 0.002
 """Delay before a termination that could not be raised safely is retried."""
 
-_FRAGILE_MODULES = (__name__, "sim.drivers.guest_loop")
+_FRAGILE_MODULES = (__name__, "sim.drivers.programs.guest_loop")
 """The modules whose calls must finish, because a run could not be closed and saved otherwise."""
 
 

@@ -12,8 +12,8 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
+from sim.drivers.daemons.simulated_time import run_mesh
 from sim.drivers.mesh import Mesh
-from sim.drivers.simulated_time import run_mesh
 from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology

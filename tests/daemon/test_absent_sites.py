@@ -17,7 +17,7 @@ from meshd.orbits.contacts import build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.types import MINUTE
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import SimulatedEnvironment
+from sim.drivers.daemons.environment import SimulatedEnvironment
 
 pytestmark = pytest.mark.long
 

@@ -21,7 +21,7 @@ from meshd.host.config import Config
 from meshd.host.workers.pool import WorkerPool
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId, PacketId
-from sim.drivers.environment import FixedPlan
+from sim.drivers.daemons.environment import FixedPlan
 from sim.scenario.files import scenario_from_mapping
 from sim.scenario.topology import build_topology
 from tests import patience

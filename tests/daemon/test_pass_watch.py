@@ -20,7 +20,7 @@ from meshd.orbits.sky.sources import sky_from_constellation
 from protocols.errors import NotFound
 from protocols.types import MILLISECOND, SECOND
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import EnvironmentOptions, SimulatedEnvironment
+from sim.drivers.daemons.environment import EnvironmentOptions, SimulatedEnvironment
 
 START = parse_time("2026-01-01T00:00:00Z")
 SKY = sky_from_constellation("D:2000:0:2/1/0", (find_city("Quito"),)).sky

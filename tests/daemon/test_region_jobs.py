@@ -24,7 +24,7 @@ from meshd.queries.region import RegionQuery
 from protocols.errors import MeshError
 from protocols.types import HOUR, SECOND
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import SimulatedEnvironment
+from sim.drivers.daemons.environment import SimulatedEnvironment
 
 pytestmark = pytest.mark.long
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sim.drivers.experiment_mesh import ExperimentMesh
+from sim.drivers.scripts.experiment_mesh import ExperimentMesh
 from tests.experiments.expectations import unmet_with
 
 pytestmark = pytest.mark.long

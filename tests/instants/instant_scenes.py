@@ -17,8 +17,8 @@ from meshd.core import Effect, Event, Persist, SendFrame
 from meshd.node.subscribers import Part, mask_of
 from meshd.orbits.sky import parse_duration
 from protocols.types import MILLISECOND, SECOND, Duration
-from sim.drivers.discrete_event import NodeMesh, run_mesh
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.engine.host import Host
 from sim.invariants.tags import DECODED_SENT_TAGS, message_tag
 from sim.scenario.actions import Destroy, Kill, Outage, Pause, Settled, Wipe

@@ -13,7 +13,7 @@ from meshd.node.node import Node
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import MILLISECOND, NodeId
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.history.entries import PostLetter, ReceiveLetter
 from sim.history.operations import Operations
 from sim.invariants.invariant import require

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.guarded import groups
-from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.outcomes import OutcomeWindow
-from meshd.scheduler.jobs.guarded.record import DEFINITION_KEY, ServiceState, read_definition
-from meshd.scheduler.jobs.guarded.services import GuardedServices
-from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.replication.register import Register
+from meshd.scheduler.services.guarded import groups
+from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.leader import GuardedServices
+from meshd.scheduler.services.guarded.outcomes import OutcomeWindow
+from meshd.scheduler.services.guarded.record import DEFINITION_KEY, ServiceState, read_definition
+from meshd.scheduler.services.unguarded import Services
 from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.scenario.actions import UpdateServiceAction
 from tests.mutants.registry import mutant, together_with

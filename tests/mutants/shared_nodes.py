@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
-from meshd.scheduler.jobs.publications import Publications
+from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.states import ShardRow
 from meshd.scheduler.placement import slots
 from meshd.scheduler.placement.slot_plan import Size

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from meshd.core import JobCancelled, JobRetried
 from meshd.core.job_requests import JobDeletion
-from meshd.scheduler.jobs import recovery
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
-from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.recovery_state import HOLDERS_ROW, SOURCES_MAX
 from meshd.scheduler.jobs.replicated_rows import end_row
 from meshd.scheduler.jobs.states import JOB_ROW, JobStatus, encode_job_row
+from meshd.scheduler.recovery import recovery
+from meshd.scheduler.recovery.answers import find_jobs, read_record
 from protocols.features import NODE_FEATURES, V6
 from protocols.guard import Row
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec

@@ -13,9 +13,9 @@ import meshd
 from meshd.core.rows import RowPolicy, prefix_of
 from meshd.node.restore import declare_restored
 from meshd.node.stored_rows import row_kinds
-from meshd.scheduler.jobs import recovery_answers
 from meshd.scheduler.jobs.states import Phase
-from sim.drivers import discrete_event
+from meshd.scheduler.recovery import answers
+from sim.drivers.heap import discrete_event
 from sim.experiment import ScenarioRunner
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.restores import DECLARED_RESTORE, RESTORES_FIRST_SEED
@@ -101,7 +101,7 @@ def test_an_unreadable_row_is_set_aside():
 
 
 def test_a_job_that_has_completed_since_is_copied_page_by_page(monkeypatch):
-    monkeypatch.setattr(recovery_answers, "PAGE_ROWS_MAX", 1)
+    monkeypatch.setattr(answers, "PAGE_ROWS_MAX", 1)
     world = run(job(), BACKUP, restore(), Kill(nodes="a", at="30s", lasting="1s"))
     node = world.hosts["a"].node
     assert shown(world) == ("job-1", "completed")

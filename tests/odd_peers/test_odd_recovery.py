@@ -8,9 +8,9 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from meshd.node.stored_rows import check_rows
-from meshd.scheduler.jobs.recovery_answers import find_jobs, read_record
 from meshd.scheduler.jobs.replicated_rows import job_ends
 from meshd.scheduler.jobs.states import job_rows, shard_rows
+from meshd.scheduler.recovery.answers import find_jobs, read_record
 from protocols.guard import Row
 from protocols.recovery import FindJobs, ReadRecord
 from protocols.types import SECOND

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
-from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
-from meshd.scheduler.jobs.guarded.record import DEFINITION_KEY, read_definition, read_state
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
+from meshd.scheduler.services.guarded.record import DEFINITION_KEY, read_definition, read_state
 from protocols.guard import AppendRows, RaftMessage, Row
 from protocols.service import SERVICE_CALL_PORT, ReportedTurn, ServiceCall, ServiceReply
 from protocols.types import SECOND

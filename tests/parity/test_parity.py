@@ -12,7 +12,8 @@ import pytest
 
 from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration
-from sim.drivers import discrete_event, simulated_time
+from sim.drivers.daemons import simulated_time
+from sim.drivers.heap import discrete_event
 from sim.drivers.mesh import Mesh
 from sim.engine.links import DIAL_TIMEOUT_NS, HANDSHAKE_LIGHT_TIMES
 from sim.outcomes.parity import compare_outcomes

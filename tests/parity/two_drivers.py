@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from sim.drivers import discrete_event, simulated_time
+from sim.drivers.daemons import simulated_time
+from sim.drivers.heap import discrete_event
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.outcomes.outcome import Outcome

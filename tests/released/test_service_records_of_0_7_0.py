@@ -6,7 +6,7 @@ import sys
 import pytest
 from msgspec import msgpack
 
-from meshd.scheduler.jobs.guarded.record import ServiceState, read_definition, read_state
+from meshd.scheduler.services.guarded.record import ServiceState, read_definition, read_state
 from tests.patience import HUNG_S
 from tests.released.mixed_mesh import released_tree
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 OLD_GUARDIAN = """
 import sys
 from msgspec import msgpack
-from meshd.scheduler.jobs.guarded.record import *
+from meshd.scheduler.services.guarded.record import *
 from protocols.jobspec import JobSpec, ShardSpec
 
 spec = JobSpec("x", "command", (ShardSpec(),), verify="dup", piped=True)

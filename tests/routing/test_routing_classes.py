@@ -23,7 +23,7 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, SECOND
 from sim.cli import app
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import SimulatedEnvironment
+from sim.drivers.daemons.environment import SimulatedEnvironment
 from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.metrics import compute_metrics
 from sim.replay import replay_recording

@@ -16,7 +16,7 @@ from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, Instant, JobId, PacketId
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import SimulatedEnvironment
+from sim.drivers.daemons.environment import SimulatedEnvironment
 
 CITIES = ("London", "Sydney")
 """The ground stations of the recorded mesh."""

@@ -6,8 +6,8 @@ import pytest
 
 from meshd.core import JobCancelled, Note
 from meshd.network.files import published
-from meshd.scheduler.jobs import unsettled
-from meshd.scheduler.jobs.publications import Publications
+from meshd.scheduler.jobs.outputs import unsettled
+from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.files import FIRST_COPY, AskDelivered, OutputsSettled

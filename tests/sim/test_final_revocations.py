@@ -10,7 +10,7 @@ from meshd.core.trust.revoked_certificates import NOTHING_KNOWN, merged_list
 from protocols.certificate import CertificateRevocation, Revocations
 from protocols.record import Body
 from protocols.types import SECOND
-from sim.drivers.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Backup, RestoreBackup, Revoke
 from sim.world import World
 from tests.sim.operator_statements import ONE, operator_says, serial_of

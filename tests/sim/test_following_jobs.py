@@ -8,12 +8,14 @@ from meshd.core import JobCancelled, JobForgotten, JobRetried, Note, RetiredSite
 from meshd.network import retries
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.availability import PATIENCE, AwaitedRole
-from meshd.scheduler.jobs import following, predecessors, recovery_answers
+from meshd.scheduler.jobs import following
 from meshd.scheduler.jobs.coordinator.conditions import Conditions
+from meshd.scheduler.jobs.outputs import predecessors
 from meshd.scheduler.jobs.replicated_rows import RecordCheck
 from meshd.scheduler.jobs.source_names import input_label
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.placement.wait import Awaited
+from meshd.scheduler.recovery import answers
 from protocols.cid import cid_of
 from protocols.files import OutputFile
 from protocols.jobspec import JobSpec, Limits, OutputsOf, PlacementSpec, ShardSpec, StageSpec
@@ -216,7 +218,7 @@ def test_a_follower_waits_in_full_for_a_sink_that_is_lost_a_second_time():
 
 @long
 def test_a_new_leader_asks_for_a_predecessor_that_it_does_not_guard(monkeypatch):
-    monkeypatch.setattr(recovery_answers, "PAGE_ROWS_MAX", 2)
+    monkeypatch.setattr(answers, "PAGE_ROWS_MAX", 2)
     monkeypatch.setattr(predecessors, "POLLED_MAX", 2)
     world = mesh()
     job = first(world, estimate_s=5, guardians=1)

@@ -20,7 +20,7 @@ from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, V5
 from protocols.record import Beacon, Statement
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.scenario.actions import Skew, Submit
 from sim.scenario.topology import build_topology
 from sim.scenario.workload import job_files, modelled_job

@@ -13,9 +13,9 @@ from sample_worlds import cabled, submit
 from meshd.network.letters import mailbox
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND, JobId
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.drivers.mesh import Mesh
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.invariants.changes import (
     ENDED_PER_EVENT,
     SMALL_TABLE,

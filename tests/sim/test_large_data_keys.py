@@ -12,8 +12,8 @@ from meshd.daemon.api.http import BODY_BYTES_MAX
 from protocols.bounds import FILE_BYTES_MAX
 from protocols.cid import cid_of
 from sim import Simulation
-from sim.drivers.action_arguments import checked_action
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
+from sim.drivers.scripts.action_arguments import checked_action
 from sim.fuzz.budgets import with_budgets
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, scenario_from_mapping, to_toml

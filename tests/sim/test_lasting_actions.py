@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from meshd.scheduler.jobs.job_ids import untagged
-from sim.drivers import discrete_event
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap import discrete_event
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.outcomes.outcome import Outcome

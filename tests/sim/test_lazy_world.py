@@ -11,7 +11,7 @@ from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.types import MICROSECOND, MINUTE, SECOND
 from sim import lazy_world
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.engine.modelled_shards import expected_outputs
 from sim.experiment import open_scenario, run_experiment
 from sim.lazy_world import RELAY_IDLE_NS, LazyWorld

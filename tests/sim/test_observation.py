@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from protocols.errors import MeshError
-from sim.drivers.discrete_event import NodeMesh, run_mesh
-from sim.drivers.mesh_observer import TABLES
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
+from sim.drivers.scripts.mesh_observer import TABLES
 from sim.experiment import ExperimentMesh, ScenarioRunner
 from sim.outcomes.node_state import NodeState, ObservedLink
 from sim.outcomes.outcome import Outcome

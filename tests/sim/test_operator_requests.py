@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from protocols.types import SECOND
-from sim.drivers import discrete_event, simulated_time
+from sim.drivers.daemons import simulated_time
+from sim.drivers.heap import discrete_event
 from sim.drivers.mesh import Mesh
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import action_from_mapping, scenario_from_mapping

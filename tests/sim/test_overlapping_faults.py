@@ -9,8 +9,9 @@ import msgspec
 import pytest
 
 from protocols.types import SECOND
-from sim.drivers import discrete_event, simulated_time
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.daemons import simulated_time
+from sim.drivers.heap import discrete_event
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.emulator.routes_faults import faults_over_time
 from sim.faults.overlaps import effective_steps
 from sim.scenario.schedule import schedule_of

@@ -15,7 +15,7 @@ from protocols.cid import cid_of
 from protocols.codecs import FILE
 from protocols.files import CHANGES_MAX, FILE_PORT, FileChanges, PublishedFile
 from protocols.types import HOUR, MINUTE, SECOND
-from sim.drivers.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.invariants.invariant import Violation
 from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import Revoke

@@ -21,9 +21,9 @@ from meshd.core.blob_ledger import footprint
 from meshd.core.storage import Retention
 from meshd.network.files import published
 from meshd.scheduler.jobs import removals
-from meshd.scheduler.jobs.publications import Publications
+from meshd.scheduler.jobs.outputs.publications import Publications
+from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.states import JobStatus
-from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols.cid import cid_of
 from protocols.features import V4, V5
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile

@@ -7,7 +7,7 @@ import pytest
 from meshd.cli import job_rm
 from meshd.core.job_requests import JobDeletion
 from protocols.types import SECOND, JobId
-from sim.drivers.job_client import JobClient
+from sim.drivers.heap.job_client import JobClient
 from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.world import World
 from tests.stored_scenarios import violation_in

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from protocols.types import SECOND
-from sim.drivers.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Cut, Revoke
 from sim.world import WorldOptions
 from tests.sim.sample_worlds import cabled

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from protocols.types import SECOND
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.experiment import DriverName, ScriptFailed, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.report.run_folder import read_run

@@ -15,7 +15,7 @@ from meshd.core import RetiredSite, RetirementsChanged
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.serve import ControlState
 from protocols.types import SECOND
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.outcomes.metrics import compute_metrics
 from sim.outcomes.outcome import Outcome

@@ -12,8 +12,8 @@ import pytest
 from meshd.orbits.sky.formats.tle import circle_lines
 from meshd.queries.scene.schema import PairRequest, SceneRequest
 from protocols.types import MINUTE, SECOND
-from sim.drivers.discrete_event import NodeMesh, run_mesh
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.experiment import run_experiment
 from sim.fuzz import shrinker
 from sim.fuzz.generator import generate_scenario, select_seeds

@@ -19,7 +19,7 @@ import pytest
 from protocols.errors import InputError
 from sim import Simulation
 from sim.cli.trace import trace
-from sim.drivers import call_script
+from sim.drivers.scripts import call_script
 from sim.experiment import ExperimentMesh, open_scenario, run_experiment
 from sim.invariants.checker import Violation
 from sim.report.run_folder import read_record

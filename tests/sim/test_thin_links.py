@@ -19,7 +19,7 @@ from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import HOUR, MINUTE, SECOND
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.scenario.topology import build_topology

@@ -12,7 +12,7 @@ from pytest import approx
 from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, assemble, plan_from_contacts
 from protocols.errors import InputError
 from protocols.types import SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.engine.medium import Medium
 from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome

@@ -11,7 +11,7 @@ from meshd.orbits.contacts import LinkPolicy, build_plan
 from meshd.orbits.sky import format_time
 from meshd.orbits.sky.timescale import DAY
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.scenario.topology import build_topology
 from tests.daemon.element_files import omm
 from tests.network.sky.sky_worlds import numbers, publish, stored

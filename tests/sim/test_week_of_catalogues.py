@@ -9,8 +9,8 @@ import pytest
 
 from meshd.core import SkyVersionsHeld
 from protocols.types import HOUR, MINUTE, SECOND, Instant
-from sim.drivers.discrete_event import NodeMesh, run_mesh
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.engine.host import Host
 from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Scenario

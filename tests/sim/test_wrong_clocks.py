@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from meshd.core import Publish
 from meshd.scheduler.placement.load_beacon import BEACON_TTL_NS
 from protocols.types import SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.outcomes.result import summarize_run
 from sim.scenario.actions import Skew
 from sim.scenario.topology import build_topology

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from protocols.types import MINUTE, SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.experiment import run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile

@@ -17,7 +17,7 @@ from meshd.node.requests.job_lookup import visible_id
 from meshd.scheduler.jobs.coordinator.reuse import can_recall
 from meshd.scheduler.jobs.coordinator.reuse_forecast import reasons_to_run
 from meshd.scheduler.jobs.following import expand
-from meshd.scheduler.jobs.predecessors import is_taken
+from meshd.scheduler.jobs.outputs.predecessors import is_taken
 from meshd.scheduler.jobs.source_names import held_label
 from meshd.scheduler.jobs.states import CachedRun, Following, JobRow, JobStatus
 from protocols.files import OutputFile

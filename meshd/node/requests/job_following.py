@@ -17,7 +17,7 @@ from meshd.scheduler.jobs.attempts import RETRYABLE, first_id
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id, is_void
-from meshd.scheduler.jobs.predecessors import waiting_followers
+from meshd.scheduler.jobs.outputs.predecessors import waiting_followers
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.bounds import INPUTS_MAX, SHARDS_MAX
 from protocols.errors import InputError, MeshError, NotFound

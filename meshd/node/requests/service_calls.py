@@ -29,10 +29,10 @@ from meshd.node.requests.service_search import (
 )
 from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.guarded.calls import check_program_size, with_limitation
-from meshd.scheduler.jobs.guarded.replies import describe_end
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
-from meshd.scheduler.jobs.service_state import Service
+from meshd.scheduler.services.calls import check_program_size, with_limitation
+from meshd.scheduler.services.replies import describe_end
+from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX, TEXT_MAX
 from protocols.errors import InputError, MeshError
 from protocols.service import (

@@ -22,8 +22,8 @@ from meshd.node.requests.service_search import (
     ServiceSearch,
     address_of,
 )
-from meshd.scheduler.jobs.guarded.outcomes import REQUEST_IDS_MAX
 from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.services.guarded.outcomes import REQUEST_IDS_MAX
 from protocols.errors import MeshError
 from protocols.forward import site_address
 from protocols.service import (

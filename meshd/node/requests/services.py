@@ -27,10 +27,10 @@ from meshd.node.requests.service_search import (
     advertisers_of,
     is_live,
 )
-from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.replies import describe_end
-from meshd.scheduler.jobs.service_status import status_of
-from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
+from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.replies import describe_end
+from meshd.scheduler.services.status import status_of
+from meshd.scheduler.services.unguarded import REQUESTS_MAX, SERVICES_MAX, Service
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
 from protocols.service import UNGUARDED_MARK, ServiceStatus, interval_fault

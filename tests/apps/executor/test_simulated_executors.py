@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.invariants.executors import ExecutorLog
 from sim.scenario.actions import MapCalls

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshd.orbits.sky.stations import ground_points_deg
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Action, Infer, Kill, Serve, ServeModel
 from sim.scenario.schema import LinkRules, Scenario

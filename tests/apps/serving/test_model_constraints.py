@@ -17,8 +17,8 @@ from meshd.examples import DIGITS
 from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import SECOND
-from sim.drivers import application_users
-from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.heap import application_users
+from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, Infer, ServeModel

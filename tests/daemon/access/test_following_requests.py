@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from meshd.core import RequestMade
-from meshd.scheduler.jobs.predecessors import Predecessors
+from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from tests.daemon import operator_meshes
 from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of
 from tests.daemon.conftest import until

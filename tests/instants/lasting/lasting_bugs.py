@@ -8,10 +8,10 @@ from typing import NamedTuple
 from pytest import MonkeyPatch
 
 from meshd.routing import router
-from meshd.scheduler.jobs import publications
 from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause
-from meshd.scheduler.jobs.turn_driver import TurnDriver
+from meshd.scheduler.jobs.outputs import publications
 from meshd.scheduler.placement.eligibility import FailedNodes
+from meshd.scheduler.services.turn_driver import TurnDriver
 from tests.instants.lasting.lasting_rules import NO_WORSE_THAN_DEAD, SAME_OUTCOME
 
 

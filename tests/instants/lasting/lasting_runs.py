@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from protocols.types import SECOND
-from sim.drivers.discrete_event import run_mesh
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.heap.discrete_event import run_mesh
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Infer, Publish, Serve, Standing
 from sim.scenario.files import scenario_from_mapping

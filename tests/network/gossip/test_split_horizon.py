@@ -8,7 +8,7 @@ import pytest
 
 from protocols.record import Beacon
 from protocols.types import SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.scenario.actions import Submit
 from sim.scenario.files import scenario_from_mapping
 from sim.scenario.topology import build_topology

@@ -25,7 +25,7 @@ from protocols.health import DETAIL_BYTES_MAX, HEALTH_TTL_NS, PROBLEMS_MAX, Heal
 from protocols.record import KINDS
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration
-from sim.drivers.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
 from sim.world import World, WorldOptions
 from tests.node.health.reported_problems import find, shown

@@ -195,7 +195,7 @@ async def service_that_exists(mesh):
 
 @row("services-full", "services already")
 async def too_many_services(mesh):
-    mesh.patch("meshd.scheduler.jobs.services.SERVICES_MAX", 1)
+    mesh.patch("meshd.scheduler.services.unguarded.SERVICES_MAX", 1)
     done(await serve(mesh))
     return await serve(mesh, "y")
 

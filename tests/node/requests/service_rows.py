@@ -10,11 +10,11 @@ from meshd.core.operator_requests import StartService
 from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
 from meshd.node.requests.service_search import ServiceSearch
-from meshd.scheduler.jobs.guarded.calls import ServiceCalls
-from meshd.scheduler.jobs.guarded.group import ServiceGroup
-from meshd.scheduler.jobs.guarded.services import GuardedServices
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.service_state import LocalOutcome
+from meshd.scheduler.services.calls import ServiceCalls
+from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.leader import GuardedServices
+from meshd.scheduler.services.service import LocalOutcome
 from protocols.cid import cid_of
 from protocols.features import may_know_service
 from protocols.jobspec import PlacementSpec

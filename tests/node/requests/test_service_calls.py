@@ -18,8 +18,8 @@ from meshd.core import (
 from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
 from meshd.core.trust.trust import Trust
-from meshd.scheduler.jobs.guarded import blob_leases, calls, replies
-from meshd.scheduler.jobs.service_state import LocalOutcome, LoggedTurn
+from meshd.scheduler.services import blob_leases, calls, replies
+from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.codecs import SERVICE_CALLS
 from protocols.features import may_know_service, service_features

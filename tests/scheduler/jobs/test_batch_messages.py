@@ -20,7 +20,7 @@ from protocols import abilities
 from protocols.job import Accept, Finished, JobMessage, Leased, Offer, Release, Renew, ResultReady
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND
-from sim.drivers import discrete_event
+from sim.drivers.heap import discrete_event
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
 from sim.scenario.schema import Cable, Scenario

@@ -13,15 +13,15 @@ from meshd.node.stored_rows import check_rows
 from meshd.orbits.contacts import build_plan, policy_with
 from meshd.orbits.sky import GroundStation, find_city, parse_time, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.guarded.groups import SERVICE_GUARD_PORT
-from meshd.scheduler.jobs.guarded.record import (
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.replication.reconfiguration import best_members
+from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
+from meshd.scheduler.services.guarded.record import (
     GROUP_ROW,
     POINTER_ROW,
     row_key,
 )
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.replication.reconfiguration import best_members
-from meshd.scheduler.replication.register import REGISTER_KEY
 from protocols.errors import InputError, MeshError
 from protocols.features import V7
 from protocols.guard import AppendRows, NodeHeartbeat, Row
@@ -192,8 +192,8 @@ def test_a_restore_or_an_unreadable_row_costs_the_vote_but_not_the_pointer():
 
 @pytest.mark.long
 def test_the_oldest_stopped_service_makes_room_and_running_ones_are_limited(monkeypatch):
-    monkeypatch.setattr("meshd.scheduler.jobs.guarded.groups.SERVICES_KEPT_MAX", 1)
-    monkeypatch.setattr("meshd.scheduler.jobs.guarded.groups.SERVICES_MAX", 1)
+    monkeypatch.setattr("meshd.scheduler.services.guarded.groups.SERVICES_KEPT_MAX", 1)
+    monkeypatch.setattr("meshd.scheduler.services.guarded.groups.SERVICES_MAX", 1)
     world = serve(serve(full_mesh(), name="old", turns=1), name="new")
     for host in world.hosts.values():
         assert [group.definition.name for group in host.node.guarded.view()] == ["new"]

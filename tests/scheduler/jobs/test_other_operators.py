@@ -12,8 +12,8 @@ from meshd.core.storage import Retention
 from meshd.network.files import published
 from meshd.scheduler.jobs import removal_log
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
+from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.sink import result_retention, sink
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.files import PublishOutputs

@@ -7,7 +7,7 @@ import pytest
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND
-from sim.drivers.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of, submit
 

@@ -12,7 +12,7 @@ from msgspec import msgpack
 from meshd.core import ShardFinished
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.stored_rows import check_rows
-from meshd.scheduler.jobs.guarded.outcomes import (
+from meshd.scheduler.services.guarded.outcomes import (
     PART_IDS,
     REQUEST_IDS_MAX,
     SEALED_IDS_MIN,
@@ -21,7 +21,7 @@ from meshd.scheduler.jobs.guarded.outcomes import (
     RequestOutcome,
     digest_of,
 )
-from meshd.scheduler.jobs.guarded.record import (
+from meshd.scheduler.services.guarded.record import (
     GROUP_ROW,
     INLINE_OUTCOMES_MAX,
     ServiceState,

@@ -24,7 +24,12 @@ from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
 from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.services import REQUESTS_MAX, SERVICES_KEPT_MAX, SERVICES_MAX, Service
+from meshd.scheduler.services.unguarded import (
+    REQUESTS_MAX,
+    SERVICES_KEPT_MAX,
+    SERVICES_MAX,
+    Service,
+)
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.receipt import BATCH_SHARDS_MAX
-from sim.drivers import discrete_event
+from sim.drivers.heap import discrete_event
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
 from sim.scenario.schema import Cable, Scenario

@@ -15,9 +15,9 @@ from meshd.core import (
     ShardFinished,
 )
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.service_state import LOGGED_TURNS_MAX
-from meshd.scheduler.jobs.service_status import describe_failure, status_of
-from meshd.scheduler.jobs.services import OUTCOMES_MAX
+from meshd.scheduler.services.service import LOGGED_TURNS_MAX
+from meshd.scheduler.services.status import describe_failure, status_of
+from meshd.scheduler.services.unguarded import OUTCOMES_MAX
 from protocols.bounds import TEXT_MAX
 from protocols.features import V8
 from protocols.job import TurnOutput

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.scheduler.jobs.guarded.record import row_faults
 from meshd.scheduler.replication.leader import PROBES_MAX
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.replication.state import END_KEY, RaftOutput
+from meshd.scheduler.services.guarded.record import row_faults
 from protocols.guard import AppendRows
 from protocols.types import SECOND
 from tests.scheduler.replication.raft_member import (

@@ -20,8 +20,8 @@ from meshd.orbits.contacts import build_plan
 from meshd.orbits.sky import parse_time
 from protocols.types import Duration, Instant
 from sim.drivers.clocks import SimClock
-from sim.drivers.environment import SimulatedEnvironment
-from sim.drivers.real_shards import RealShards
+from sim.drivers.daemons.environment import SimulatedEnvironment
+from sim.drivers.programs.real_shards import RealShards
 from sim.engine.modelled_shards import CallAfter, ModelledWorkers, PostEvent
 from sim.engine.program_shards import ProgramOrder
 

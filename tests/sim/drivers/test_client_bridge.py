@@ -12,8 +12,8 @@ import trio
 
 from meshd.client import AsyncMesh, Job, Limits, MeshError, NotFound
 from sim import Simulation
-from sim.drivers import client_bridge
-from sim.drivers.client_bridge import SimulatedMachine
+from sim.drivers.programs import client_bridge
+from sim.drivers.programs.client_bridge import SimulatedMachine
 from sim.scenario.errors import Unsupported
 
 pytestmark = pytest.mark.long

@@ -11,8 +11,14 @@ import trio
 from meshd.core import Note, PayloadArrived, PayloadLost, ReportJob
 from protocols.errors import MeshError
 from protocols.types import JobId, NodeId, PacketId
-from sim.drivers.commands import AnyCommand, GetSnapshots, SendPacket, StartDaemons, reply_type
-from sim.drivers.process_channel import (
+from sim.drivers.daemons.commands import (
+    AnyCommand,
+    GetSnapshots,
+    SendPacket,
+    StartDaemons,
+    reply_type,
+)
+from sim.drivers.daemons.process_channel import (
     MESSAGE_BYTES_MAX,
     CommandRequest,
     DaemonNotification,

@@ -19,8 +19,8 @@ from meshd.client import AsyncMesh, Job, Limits, MeshError, Placement
 from meshd.core import RunShard
 from protocols.types import SECOND
 from sim import Simulation
-from sim.drivers import real_shards
-from sim.drivers.real_shards import RealShards, normalised
+from sim.drivers.programs import real_shards
+from sim.drivers.programs.real_shards import RealShards, normalised
 from sim.engine.program_shards import ProgramOrder
 from sim.engine.repeated_bytes import UnhashedBytes, cid_of_compacted
 

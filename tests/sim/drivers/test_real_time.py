@@ -18,10 +18,10 @@ import trio
 
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
-from sim.drivers import real_time
-from sim.drivers.commands import GetSnapshots
-from sim.drivers.real_options import RealTimeOptions
-from sim.drivers.real_time import RealMesh
+from sim.drivers.daemons import real_time
+from sim.drivers.daemons.commands import GetSnapshots
+from sim.drivers.daemons.real_options import RealTimeOptions
+from sim.drivers.daemons.real_time import RealMesh
 from sim.experiment import DriverName, ScenarioRunner, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import compare_outcomes

@@ -16,8 +16,8 @@ import trio
 from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
+from sim.drivers.daemons.simulated_time import SimulatedMesh, run_mesh
 from sim.drivers.mesh import Mesh
-from sim.drivers.simulated_time import SimulatedMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import (
     Action,

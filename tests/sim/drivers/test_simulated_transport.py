@@ -12,7 +12,7 @@ from multiaddr import Multiaddr
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.drivers.clocks import SimClock, SimMissionClock
-from sim.drivers.simulated_transport import (
+from sim.drivers.daemons.simulated_transport import (
     RESEND_NS,
     WINDOW_BYTES,
     SimulatedConnection,

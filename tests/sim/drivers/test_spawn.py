@@ -14,8 +14,9 @@ import pytest
 import trio
 
 from sim import Simulation, Spawned
-from sim.drivers import interrupts, spawned
-from sim.drivers.guest_loop import GuestLoop
+from sim.drivers.programs import interrupts
+from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.scripts import spawned
 from sim.scenario.errors import ScenarioError, Unsupported
 from sim.simulation import _Checkpoint, _Recipe
 from sim.world import World

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from sim.cli import app
-from sim.drivers.history_clients import HistoryClients
+from sim.drivers.heap.history_clients import HistoryClients
 from sim.fuzz.histories import history_of_run
 from sim.history.checker import check_history
 from sim.history.entries import PostLetter, ReceiveLetter, StartJob, parse_history

@@ -15,7 +15,7 @@ from meshd.network.forwarding.neighbours import Neighbours
 from meshd.scheduler.power import solar_supply
 from meshd.scheduler.power.starting_state import first_state
 from protocols.types import Instant, NodeId
-from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.heap.discrete_event import NodeMesh
 from sim.engine.medium import Link
 from sim.outcomes.outcome import Outcome, Sample
 from sim.outcomes.samples import census_of, planned_pairs, samples_of, snapshot_nodes

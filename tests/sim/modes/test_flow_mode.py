@@ -15,7 +15,7 @@ from meshd.core import BlobWanted
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.flow_arcs import Subflow
 from sim.engine.flow_rates import share_fairly

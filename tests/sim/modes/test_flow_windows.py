@@ -14,7 +14,7 @@ from meshd.core import BlobWanted
 from protocols.transfer_budget import TRANSFER_MEMORY_MB_MAX
 from protocols.types import MILLISECOND, SECOND, Duration
 from sim import Simulation
-from sim.drivers.discrete_event import build_world
+from sim.drivers.heap.discrete_event import build_world
 from sim.engine.repeated_bytes import UnhashedBytes
 from sim.scenario.schema import Mode
 from sim.scenario.topology import build_topology

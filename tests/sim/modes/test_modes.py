@@ -9,8 +9,8 @@ import pytest
 
 from protocols.types import MILLISECOND, SECOND
 from sim.cli.progress import WorkModel
-from sim.drivers.discrete_event import build_world
-from sim.drivers.packet_worlds import PathWorld, PlannedWorld
+from sim.drivers.heap.discrete_event import build_world
+from sim.drivers.heap.packet_worlds import PathWorld, PlannedWorld
 from sim.experiment import open_scenario
 from sim.outcomes.outcome import Outcome
 from sim.scenario.errors import ScenarioError

@@ -1,1 +1,1 @@
-"""The care of published outputs after their delivery: losses, second copies and removal."""
+"""The outputs of jobs: publication, use by following jobs, second copies, losses and removal."""

@@ -25,9 +25,9 @@ from meshd.scheduler.jobs.outputs.census import (
     listed_among,
     shard_named,
 )
+from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ShardRow
-from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.features import FILES
 from protocols.files import (

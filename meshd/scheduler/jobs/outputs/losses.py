@@ -23,9 +23,9 @@ from meshd.scheduler.jobs.outputs.census import (
     OutputCensus,
     shard_of,
 )
+from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import OUTPUTS_UNCONFIRMED, JobView, Phase, ShardRow
-from meshd.scheduler.jobs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.job import AskKept, JobMessage, ShardsKept
 from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId

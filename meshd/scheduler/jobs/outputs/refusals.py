@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from meshd.network.files.published import PublishedFiles
 from meshd.scheduler.jobs.coordinator.setbacks import FETCH_TIMEOUT
+from meshd.scheduler.jobs.outputs.unsettled import RunFiles
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
-from meshd.scheduler.jobs.unsettled import RunFiles
 
 _TEMPORARY = ("store-full", "disk-full", "store-failed", "fetches-full", "draining", FETCH_TIMEOUT)
 """The codes with which a node of any release reports that it cannot fetch a copy at present."""

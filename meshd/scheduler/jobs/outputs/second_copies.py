@@ -31,7 +31,7 @@ from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.routing.availability import AwaitedRole
 from meshd.scheduler.jobs.outputs.census import OutputCensus, as_outputs
-from meshd.scheduler.jobs.unsettled import UnsettledPublications
+from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.files import (
     CHANGES_MAX,

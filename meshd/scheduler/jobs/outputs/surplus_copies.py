@@ -18,7 +18,7 @@ from meshd.network.files.published import PublishedFiles
 from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.outputs.census import as_outputs
 from meshd.scheduler.jobs.outputs.second_copies import REPAIRING, SecondCopies
-from meshd.scheduler.jobs.unsettled import UnsettledPublications
+from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from protocols import abilities
 from protocols.files import (
     CHANGES_MAX,

@@ -1,0 +1,241 @@
+"""`WorldApplications`, the part of a `World` that runs the daemon's applications and handlers.
+
+The code of `meshd/daemon` and `meshd/apps` runs unchanged on a `GuestLoop`. This module starts and
+stops it with each host. Its surroundings are in `host_context`, `host_driver` and `host_api`.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import trio
+
+from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.serving import Serving
+from meshd.core import (
+    Effect,
+    Event,
+    PayloadArrived,
+    PayloadLost,
+)
+from meshd.daemon.api.local_http import serve_connection
+from meshd.daemon.applications.loader import Applications
+from meshd.daemon.applications.streams import MeshStream
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.planner import PlanSource
+from protocols.features import STREAM_PORT
+from protocols.stream import Target
+from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.programs.host_context import HostContexts
+from sim.drivers.programs.host_driver import HostDriver
+from sim.drivers.programs.node_programs import NodePrograms
+from sim.drivers.programs.real_shards import RealShards
+from sim.engine.host import Host
+from sim.engine.program_shards import ProgramOrder, ProgramResult
+from sim.world import World
+
+if TYPE_CHECKING:
+    from sim.drivers.programs.host_api import HostApi
+
+
+class Programs(NamedTuple):
+    """The simulated programs to which the applications of all hosts lead."""
+
+    on_tunnel: Callable[[Host, MeshStream], Awaitable[None]]
+    """The program at the exit of every tunnel."""
+    on_piped_shard: Callable[[Host, str], Awaitable[None]]
+    """The program of every piped shard, which is given the id of its run."""
+    on_worker_stream: Callable[[MeshStream, str], Awaitable[None]]
+    """The handler of the stream that a piped shard opens to its caller."""
+
+
+class WorldApplications:
+    """The streams, served models and APIs of a simulated mesh. Call `close` when the run is over.
+
+    A host's applications start when an action or a packet first needs them, as in a daemon. The
+    world calls the methods of `ApplicationHooks`.
+
+    Args:
+        plan_source: The constellation and link policy, which a model over a place needs.
+    """
+
+    def __init__(self, world: World, programs: Programs, plan_source: PlanSource | None) -> None:
+        self.world = world
+        self.programs = programs
+        self.running: dict[str, HostApplications] = {}
+        """The applications that have been started since their host last started, by host name."""
+        self.disk_losses: Counter[str] = Counter()
+        """The number of times that each host's files were erased or rolled back, by host name."""
+        self._ends_known: dict[str, set[int]] = {}
+        """The ids of the models whose tombstones each host has held on its present disk."""
+        self._homes = tempfile.TemporaryDirectory(prefix="meshsim-")
+        self.loop = GuestLoop(world)
+        self.loop.start()
+        self.spawned = NodePrograms(self.loop.spawn)
+        self._attended: set[str] = set()
+        """The names of the hosts that have a client."""
+        self.real_shards = RealShards(self._check_interrupt)
+        self.contexts = HostContexts(world, plan_source, self.real_shards.sandbox)
+
+    def attend(self, host: Host) -> None:
+        """Give a host the daemon's API, now and after each restart."""
+        self._attended.add(host.name)
+        if host.node is not None:
+            self.at(host).start_api()
+
+    def run_real(self, order: ProgramOrder) -> ProgramResult:
+        return self.real_shards.run(order)
+
+    def _check_interrupt(self) -> None:
+        self.loop.check_interrupt()  # A stepped run replaces this callback later.
+
+    def home_of(self, host: Host) -> Path:
+        """Return the real folder in which a host's applications keep files across crashes."""
+        return Path(self._homes.name, str(host.index))
+
+    def at(self, host: Host) -> HostApplications:
+        """Return the applications of a running host, ready to be called from outside trio."""
+        self.loop.wake()
+        applications = self.running.get(host.name)
+        if applications is None:
+            self.home_of(host).mkdir(exist_ok=True)
+            self.running[host.name] = applications = HostApplications(self, host)
+            self.loop.spawn(applications.run_until_crash)
+            self.loop.run_until_idle()
+            self.world.prepare_for_applications(host)
+        return applications
+
+    def context_of(self, host: Host) -> DaemonContext:
+        """Return a context for look-ups at a running host, without starting its applications."""
+        return self.contexts.create(host, self.home_of(host), HostDriver(self.world, host))
+
+    def back_up_home(self, host: Host) -> None:
+        """Copy the files of a host's applications, for a later `restore_home`."""
+        _copy_folder(self.home_of(host), self.home_of(host).with_suffix(".backup"))
+
+    def restore_home(self, host: Host) -> None:
+        """Replace the files of a crashed host's applications with their last backup, if any."""
+        _copy_folder(self.home_of(host).with_suffix(".backup"), self.home_of(host))
+        self._on_disk_lost(host.name)
+
+    def on_wiped(self, host: Host) -> None:
+        shutil.rmtree(self.home_of(host), ignore_errors=True)
+        self._on_disk_lost(host.name)
+
+    def _on_disk_lost(self, name: str) -> None:
+        self.disk_losses[name] += 1
+        self._ends_known.pop(name, None)
+
+    def close(self) -> None:
+        """Stop all applications and remove their files."""
+        try:
+            self.loop.close()
+        finally:
+            self.real_shards.close()
+            self._homes.cleanup()
+
+    def on_started(self, host: Host) -> None:
+        if host.name in self._attended:
+            self.attend(host)
+            self.spawned.on_started(host.name)
+        elif self.home_of(host).exists():
+            self.at(host)
+
+    def on_killed(self, host: Host) -> None:
+        if (applications := self.running.pop(host.name, None)) is not None:
+            self._note_ends(host.name, applications)
+            self.loop.wake()
+            applications.life.cancel()
+            self.spawned.on_killed(host.name)
+
+    def _note_ends(self, name: str, applications: HostApplications) -> None:
+        serving = applications.serving if applications.is_serving else None
+        tombstones = serving.controllers.groups.tombstones.all if serving else []
+        self._ends_known.setdefault(name, set()).update(t.term.model for t in tombstones if t.name)
+
+    def has_learnt_of_end(self, name: str, model: int) -> bool:
+        """Return whether a member of a model's group has learnt of its end, and kept its disk."""
+        if name in self.running:
+            self._note_ends(name, self.running[name])
+        return model in self._ends_known.get(name, ())
+
+    def on_event(self, host: Host, event: Event) -> None:
+        if applications := self.running.get(host.name):
+            applications.driver.on_event(event)
+            self._wake_if_needed()
+
+    def _wake_if_needed(self) -> None:
+        if trio.lowlevel.current_statistics().tasks_runnable:
+            self.loop.wake()
+
+    def run_piped(self, host: Host, run: str) -> None:
+        self.at(host).nursery.start_soon(self.programs.on_piped_shard, host, run)
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        if isinstance(effect, PayloadArrived | PayloadLost) and effect.port == STREAM_PORT:
+            self.at(host).driver.on_stream(effect)
+        elif applications := self.running.get(host.name):
+            applications.driver.on_effect(effect)
+            self._wake_if_needed()
+
+
+def _copy_folder(source: Path, destination: Path) -> None:
+    """Make a folder equal to another, which may not exist."""
+    shutil.rmtree(destination, ignore_errors=True)
+    if source.exists():
+        shutil.copytree(source, destination)
+
+
+class HostApplications(Applications):
+    """The applications of one simulated host, from a start to the next crash."""
+
+    def __init__(self, shared: WorldApplications, host: Host) -> None:
+        self.life = trio.CancelScope()
+        self._world = shared.world
+        self._host = host
+        self.driver = HostDriver(shared.world, host)
+        self._on_tunnel = partial(shared.programs.on_tunnel, host)
+        self._on_worker_stream = shared.programs.on_worker_stream
+        self.context = shared.contexts.create(host, shared.home_of(host), self.driver)
+        super().__init__(self.context, {"models": ModelsApi})
+        self._api: HostApi | None = None
+
+    def start_api(self) -> HostApi:
+        """Start the daemon's handlers unless they run. Only a run with clients imports them."""
+        if self._api is None:
+            from sim.drivers.programs.host_api import HostApi
+
+            self._api = HostApi(self._world, self._host, self.context, self)
+            self._api.start()
+        return self._api
+
+    async def serve(self, stream: trio.abc.Stream) -> None:
+        """Answer the HTTP requests of one client's connection, and close it."""
+        async with stream:
+            await serve_connection(self.start_api(), stream)
+
+    @property
+    def serving(self) -> Serving:
+        return self.get(ModelsApi).serving
+
+    @property
+    def is_serving(self) -> bool:
+        return self.get(ModelsApi).is_serving
+
+    async def run_until_crash(self) -> None:
+        with self.life:
+            await self.run()
+
+    async def _accept(self, stream: MeshStream, target: Target) -> None:
+        if target.service == "tcp":
+            await self._on_tunnel(stream)
+        elif target.service == "worker":
+            await self._on_worker_stream(stream, target.host)
+        else:
+            await super()._accept(stream, target)

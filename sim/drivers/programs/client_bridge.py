@@ -1,0 +1,288 @@
+"""Connects the real `Mesh` and `AsyncMesh` to the real handlers of a simulated node.
+
+Only the socket, the clock and the threads of the client are replaced. At most one thread runs at a
+time, so the order of events depends on the seed alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import math
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import ContextVar, copy_context
+from functools import partial
+from http.client import HTTPConnection
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from weakref import WeakKeyDictionary
+
+import trio
+from trio.testing import memory_stream_pair
+
+from meshd.client.connection import CHUNK_BYTES
+from meshd.client.machine import CallCancelled, ClientMachine
+from protocols.errors import MeshError
+from protocols.types import SECOND
+from sim.drivers.programs.application_world import WorldApplications
+from sim.drivers.programs.host_context import LONG_POLL_S
+from sim.engine.host import Host
+from sim.engine.random_streams import random_stream
+from sim.scenario.errors import ScenarioError, Unsupported
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+T = TypeVar("T")
+
+REQUEST_S = 0.001
+"""Simulated time that a request takes. Without it, a loop that polls would stop the clock."""
+
+_current_call: ContextVar[_LockstepCall | None] = ContextVar("current_call", default=None)
+"""The call of `AsyncMesh` that this thread performs, if any."""
+
+_client_threads: WeakKeyDictionary[WorldApplications, threading.Thread] = WeakKeyDictionary()
+"""The thread that first used a blocking client of each simulation. No other thread may."""
+
+
+class Advance(Protocol):
+    """A function that runs a simulation until a trio function has ended, and returns its result."""
+
+    def __call__(self, task: Callable[[], Awaitable[T]], /) -> T: ...
+
+
+class SimulatedMachine(ClientMachine):
+    """The computer beside a simulated node. Its clients share it, so that ids do not repeat.
+
+    Args:
+        advance: Lets simulated time pass while a blocking `Mesh` waits.
+    """
+
+    long_poll_s = LONG_POLL_S
+    hash_seed = "1"
+
+    def __init__(self, shared: WorldApplications, host: Host, advance: Advance) -> None:
+        self.name = host.name
+        self._shared = shared
+        self._advance = advance
+        self._began_at = shared.world.now
+        self._rng = random_stream(shared.world.seed, host.name, "client")
+        self._failure: Exception | None = None
+
+    def monotonic(self) -> float:
+        return (self._shared.world.now - self._began_at) / SECOND
+
+    def sleep(self, seconds: float) -> None:
+        self.wait(partial(trio.sleep, seconds))
+
+    def random_id(self) -> str:
+        return self._rng.randbytes(8).hex()
+
+    def connection(self, answer_s: float | None) -> HTTPConnection:
+        return _MemoryConnection(_MemorySocket(self, answer_s))
+
+    def cancellable(self, connection: HTTPConnection) -> AbstractContextManager[None]:
+        return nullcontext()  # `wait` raises trio's cancellation in the call's thread.
+
+    def require_threads(self, feature: str, alternative: str) -> None:
+        reason = f"{feature} needs threads, which cannot run in simulated time"
+        raise Unsupported(f'{reason}: {alternative}, or use driver="real"')
+
+    def require_installation(self, key: str) -> None:
+        raise Unsupported(
+            f"simulated nodes cannot run a job with {key!r}: install what it needs beside the "
+            "simulation, or use daemons of `meshd up`"
+        )
+
+    def raise_if_stopped(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    def classify(self, error: MeshError) -> MeshError:
+        return Unsupported(error.message) if error.code == "unsupported-action" else error
+
+    async def run_blocking(self, call: Callable[[], T]) -> T:
+        if _is_in_asyncio():
+            raise Unsupported(
+                "asyncio cannot run in simulated time: write the program with anyio or trio, and "
+                "start it with `spawn`"
+            )
+        if not self._is_in_simulation():
+            raise Unsupported(
+                f"the `AsyncMesh` of the simulated node {self.name} works only in a program that "
+                "`spawn` has started: elsewhere, use the simulation's `client`"
+            )
+        await trio.lowlevel.checkpoint()
+        return await _LockstepCall().run(call)
+
+    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+        """Block while a trio function runs in the simulation, and return its result.
+
+        Raises:
+            Unsupported: If a blocking client is used in a spawned program or in a second thread.
+        """
+        if call := _current_call.get():
+            return call.wait(task)
+        if self._is_in_simulation():
+            raise Unsupported(
+                "a blocking `Mesh` would stop the simulation from inside: a spawned program may "
+                "only use the `AsyncMesh` that it gets"
+            )
+        thread = threading.current_thread()
+        if _client_threads.setdefault(self._shared, thread) is not thread:
+            self.require_threads("calling clients from several threads", "`spawn` async functions")
+        self.raise_if_stopped()
+        try:
+            result = self._advance(partial(_captured, task))
+        except (ScenarioError, Unsupported):
+            raise
+        except Exception as error:
+            # The client would take a program's `TimeoutError` or `NotFound` for its own request's.
+            self._failure = error
+            raise
+        return result.result()
+
+    def open_stream(self) -> trio.abc.Stream:
+        """Connect to the node's handlers, or raise "no-daemon" if the node is down."""
+        applications = self._shared.running.get(self.name)
+        if applications is None:
+            advice = f'start it with the simulation\'s start("{self.name}")'
+            raise MeshError("no-daemon", f"the simulated node {self.name} is not running; {advice}")
+        ours, theirs = memory_stream_pair()
+        applications.nursery.start_soon(applications.serve, theirs)
+        return ours
+
+    def close_stream(self, stream: trio.abc.Stream) -> None:
+        """Close a stream in the simulation's next step, since only its thread may touch trio."""
+        close = partial(trio.aclose_forcefully, stream)
+        self._shared.world.call_after(0, self._shared.loop.spawn, close)
+
+    def _is_in_simulation(self) -> bool:
+        with suppress(RuntimeError):
+            return trio.lowlevel.current_clock() is self._shared.loop
+        return False
+
+
+def _is_in_asyncio() -> bool:
+    with suppress(RuntimeError):
+        return asyncio.current_task() is not None
+    return False
+
+
+class _LockstepCall:
+    """A blocking call that runs as a coroutine: its thread and the awaiting task take turns."""
+
+    def __init__(self) -> None:
+        self._tasks: SimpleQueue[Callable[[], Awaitable[object]] | None] = SimpleQueue()
+        """The functions that the thread waits for, and then None when the call has ended."""
+        self._results: SimpleQueue[Future[Any] | None] = SimpleQueue()
+        """The result of each of those functions, and then None when the task has gone."""
+
+    async def run(self, call: Callable[[], T]) -> T:
+        """Make a call in a thread, and await whatever it passes to `wait`."""
+        result: Future[T] = Future()
+        work = partial(copy_context().run, self._perform, call, result)
+        thread = threading.Thread(target=work, name="simulated client", daemon=True)
+        try:
+            thread.start()
+            while task := self._tasks.get():
+                self._results.put(await _captured(task))
+        finally:
+            self._results.put(None)  # Ctrl-C can end this task during the thread's turn.
+        thread.join()
+        return result.result()
+
+    def _perform(self, call: Callable[[], T], result: Future[T]) -> None:
+        _current_call.set(self)
+        try:
+            result.set_result(call())
+        except BaseException as error:  # noqa: BLE001 - the awaiting task raises it
+            result.set_exception(error)
+        self._tasks.put(None)
+
+    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+        """Block the call's thread while its task awaits a function, and return the result."""
+        self._tasks.put(task)
+        result: Future[T] | None = self._results.get()
+        if result is None:
+            raise CallCancelled
+        return result.result()
+
+
+async def _captured(task: Callable[[], Awaitable[T]]) -> Future[T]:
+    future: Future[T] = Future()
+    try:
+        future.set_result(await task())
+    except BaseException as error:  # noqa: BLE001 - the waiting thread raises it
+        future.set_exception(error)
+    return future
+
+
+class _MemoryConnection(HTTPConnection):
+    """An `HTTPConnection` that never opens a real socket."""
+
+    def __init__(self, channel: _MemorySocket) -> None:
+        super().__init__("meshd")
+        self._channel = channel
+
+    def connect(self) -> None:
+        self.sock = self._channel
+
+
+class _MemorySocket:
+    """The part of a socket that `http.client` uses. It collects one whole request."""
+
+    def __init__(self, machine: SimulatedMachine, timeout_s: float | None) -> None:
+        self._machine = machine
+        self._timeout_s = timeout_s or math.inf
+        self._request = bytearray()
+
+    def sendall(self, data: bytes) -> None:
+        self._request += data
+
+    def makefile(self, mode: str) -> io.BufferedReader[_ResponseReader]:
+        reader = _ResponseReader(self._machine, self._request, self._timeout_s)
+        return io.BufferedReader(reader, CHUNK_BYTES)
+
+    def close(self) -> None:
+        """Do nothing. As with a real socket, the connection lasts until its file is closed."""
+
+
+class _ResponseReader(io.RawIOBase):
+    """The raw bytes of a response. The first read sends the request."""
+
+    def __init__(self, machine: SimulatedMachine, request: bytearray, timeout_s: float) -> None:
+        self._machine = machine
+        self._request = request
+        self._timeout_s = timeout_s
+        self._stream: trio.abc.Stream | None = None
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        with memoryview(buffer) as view:
+            data = self._machine.wait(partial(self._receive, len(view)))
+            view[: len(data)] = data
+        return len(data)
+
+    def close(self) -> None:
+        if self._stream is not None and not self.closed:
+            self._machine.close_stream(self._stream)
+        super().close()
+
+    async def _receive(self, size: int) -> bytes | bytearray:
+        if self._stream is None:
+            await trio.sleep(REQUEST_S)
+            if self.closed:  # The caller was interrupted.
+                return b""
+            self._stream = self._machine.open_stream()
+            with suppress(trio.BrokenResourceError):  # The node has died, as reading will show.
+                await self._stream.send_all(bytes(self._request))
+            self._request.clear()
+        with trio.move_on_after(self._timeout_s):
+            return await self._stream.receive_some(size)
+        raise TimeoutError

@@ -1,0 +1,1 @@
+"""The code that steps a mesh of any driver: timelines, experiment scripts and `Simulation`."""
